@@ -31,6 +31,8 @@ type section struct {
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
+	// onlyListed is set if keys that are not in flags have no effect.
+	onlyListed bool
 }
 
 const whySmall = "requests to the discovery service are small"
@@ -59,8 +61,8 @@ var (
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
 			// etcd's sections above have no key for a revocation list, so its users name the Go fields.
-			"clienttlsinfo":  {flags: map[string]string{"crlfile": "client-crl-file"}},
-			"peertlsinfo":    {prefix: "peer-", flags: map[string]string{"crlfile": "peer-crl-file"}},
+			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
+			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
 			"discovery-config": {prefix: "discovery-", sections: map[string]section{
 				"client": {prefix: "discovery-", sections: discoveryParts, ignoredKeys: map[string]string{
@@ -166,7 +168,11 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 
 // set sets the flag that corresponds to a key.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
-	if why := s.ignoredKeys[key]; why != "" {
+	why := s.ignoredKeys[key]
+	if s.onlyListed && s.flags[key] == "" {
+		why = "only CRLFile is read from this section"
+	}
+	if why != "" {
 		r.warnings = append(r.warnings, path+" has no effect: "+why)
 		return
 	}
@@ -178,12 +184,14 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // an empty resource-groups string means no groups
 		return
 	}
+	text, err := fileValue(flag, n)
 	if other := r.setBy[flag.Name]; other != "" {
-		r.complain(n, path, ": sets the same flag as %s", other)
+		if text != flag.Value.String() {
+			r.complain(n, path, ": sets the same flag as %s", other)
+		}
 		return
 	}
 	r.setBy[flag.Name] = path
-	text, err := fileValue(flag, n)
 	if err == nil {
 		err = Explain(r.fs, r.fs.Set(flag.Name, text))
 	}

@@ -242,8 +242,12 @@ func TestFileLimitsCertificates(t *testing.T) {
 listen-client-urls: https://127.0.0.1:2379
 advertise-client-urls: https://127.0.0.1:2379
 client-transport-security: {cert-file: a.crt, key-file: a.key, trusted-ca-file: ca.crt, allowed-cn: ["Acme, Inc.", 'the "other"']}
-ClientTLSInfo: {CRLFile: revoked.crl}
+ClientTLSInfo: {CRLFile: revoked.crl, TrustedCAFile: ca.crt}
 `)
 	require.Equal(t, []string{"Acme, Inc.", `the "other"`}, cfg.TLS.AllowedNames)
 	require.Equal(t, "revoked.crl", cfg.TLS.CRLFile)
+
+	o, flags := allFlags()
+	_, err := o.ApplyFile(flags, []byte("{PeerTLSInfo: {CRLFile: a.crl}, peer-crl-file: a.crl}"))
+	require.NoError(t, err, "both keys name the same file")
 }
