@@ -4,25 +4,44 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
+	"sync"
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a founding member with a new log out of raft, until another member confirms that it has never
+// amnesiaGuard keeps a founding member with a new log out of raft, until the other members confirm that it has never
 // served. A member that has lost its data has forgotten its votes and the writes that it acknowledged, so it could
 // help to elect a leader that lacks them.
 //
 // checkNew and checkRestored ask the same question earlier, but they let the member start if nobody answers.
 type amnesiaGuard struct {
 	*env
+	backend *backend
 	network *network
 
 	// unconfirmed is set while raft messages must be dropped.
 	unconfirmed atomic.Bool
+
+	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
+	// confirmedBy holds the members that do not know this member as one that has served.
+	confirmedBy map[uint64]bool
 }
 
-// arm sets g.unconfirmed if this member has never taken part in an election.
-func (g *amnesiaGuard) arm(core *replica) {
-	g.unconfirmed.Store(!g.id.Joined && len(g.id.Voters) > 1 && core.log.IsUnused())
+// looksNew reports whether this member is one of several founders, and has never stored a term or an entry.
+func (g *amnesiaGuard) looksNew() bool {
+	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
+}
+
+// arm starts the guard. REQUIRES: forceNewCluster has run.
+func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
+
+// awaitUsedLog waits until this member no longer looks new. It must not be recorded as having served before then, or a
+// power failure could make it look like a member that has lost its data.
+func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
+	for g.looksNew() && err == nil {
+		err = g.await(ctx, nil, g.cfg.TickInterval)
+	}
+	return err
 }
 
 // confirm asks another member whether this member has served before. If it has, confirm stops this member.
@@ -43,7 +62,13 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case len(answer.Members) == 0:
 		return fmt.Errorf("member %s is still joining, and does not know the members", FormatID(other))
 	case !hasServed(self):
-		g.unconfirmed.Store(false)
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		// If the other member knows of no member that has served, it may have lost its own data. So wait for as many
+		// answers as the first election needs votes.
+		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
+			g.unconfirmed.Store(false)
+		}
 	case g.unconfirmed.Load(): // If it is not set, this member may have served since it asked.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))

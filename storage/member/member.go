@@ -70,7 +70,7 @@ func newMember(cfg Config) *Member {
 	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: m.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
-	m.amnesia = &amnesiaGuard{env: e, network: m.network}
+	m.amnesia = &amnesiaGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
 	m.health = &health{env: e, backend: m.backend}

@@ -61,6 +61,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.backend.forceNewCluster(); err != nil {
 		return err
 	}
+	m.amnesia.arm()
 	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
@@ -125,7 +126,6 @@ func (m *Member) openReplicas() error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	m.amnesia.arm(m.backend.core)
 	// A joining member has no state until it receives core's snapshot (observer.Restored).
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {

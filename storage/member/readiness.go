@@ -90,6 +90,9 @@ func (m *Member) tryPublish(ctx context.Context) error {
 	if self, found := find(members, m.id.MemberID); found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
 		return nil
 	}
+	if err := m.amnesia.awaitUsedLog(ctx); err != nil {
+		return err
+	}
 	self := Info{ID: m.id.MemberID, Name: m.cfg.Name, ClientURLs: m.cfg.ClientURLs}
 	_, err = m.reconfig.request(ctx, memberChange{Kind: group.UpdateMember, Info: self, Publish: true})
 	return err

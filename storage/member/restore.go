@@ -169,7 +169,9 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	}
 	// A name that is listed but does not exist is a broken link. The cleanup must not remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		return nil, fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", top)
+		if _, err := fsys.Stat(top); err != nil { // Otherwise another process has just created it.
+			return nil, fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", top)
+		}
 	}
 	return func() error {
 		err := fsys.RemoveAll(dir)

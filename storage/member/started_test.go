@@ -5,10 +5,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/stretchr/testify/require"
 )
 
 // A member whose log and state are gone must not start under its old ID. It could help to elect a leader that lacks
@@ -50,33 +51,60 @@ func TestRestoredStateIsGone(t *testing.T) {
 	n.refused("does not hold that data")
 }
 
-// All members stop, and one loses its data. It starts first, so nobody can refuse it. It must not vote for a member
-// that lacks an acknowledged write.
+// All members stop, and a minority loses its data. These members start first, so nobody can refuse them. They must not
+// vote for a member that lacks an acknowledged write.
 func TestLostDataWhileOthersAreDown(t *testing.T) {
-	c := newCluster(t, 3, nil)
-	complete, lagging, emptied := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.eventually(func() bool {
-		return !slices.ContainsFunc(lagging.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-	}, "a member is not known to have served")
-	lagging.close()
-	complete.do(&evaluate.Put{Key: []byte("k")})
-	complete.close()
-	emptied.close()
+	for _, size := range []int{3, 5} {
+		c := newCluster(t, size, nil)
+		complete, lagging, emptied := c.nodes[:size/2], c.nodes[size/2], c.nodes[size/2+1:]
+		c.eventually(func() bool {
+			return !slices.ContainsFunc(lagging.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
+		}, "a member is not known to have served")
+		lagging.close()
+		complete[0].do(&evaluate.Put{Key: []byte("k")})
+		first := emptied[0].id()
+		for _, n := range c.nodes {
+			n.close()
+		}
 
-	emptied.fs = engine.NewMem()
-	require.NoError(t, emptied.open())
-	require.NoError(t, lagging.open())
-	select {
-	case err := <-emptied.failed:
-		require.ErrorContains(t, err, "has lost its data")
-	case <-lagging.Ready():
-		t.Fatal("a leader was elected without the acknowledged write")
+		for _, n := range emptied {
+			n.fs = engine.NewMem()
+			require.NoError(t, n.open())
+		}
+		c.eventually(func() bool { return size == 3 || emptied[1].IsConnected(first) }, "the emptied members do not meet")
+		require.NoError(t, lagging.open())
+		for _, n := range emptied {
+			select {
+			case err := <-n.failed:
+				require.ErrorContains(t, err, "has lost its data")
+			case <-lagging.Ready():
+				t.Fatal("a leader was elected without the acknowledged write")
+			}
+			require.ErrorContains(t, n.Close(), "has lost its data")
+			n.Member = nil
+		}
+		c.open(complete...)
+		lagging.ready()
+		require.Equal(t, int64(2), lagging.do(&evaluate.Range{Key: []byte("k")}).Revision)
 	}
-	require.ErrorContains(t, emptied.Close(), "has lost its data")
-	emptied.Member = nil
-	c.open(complete)
-	lagging.ready()
-	require.Equal(t, int64(2), lagging.do(&evaluate.Range{Key: []byte("k")}).Revision)
+}
+
+// A founder whose peers never came is made the only member. It must not wait for them to confirm that it is new.
+func TestForcedFounderAcceptsMembers(t *testing.T) {
+	force := false
+	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force && !cfg.Join })
+	founder, absent := c.add(false), c.add(false)
+	require.NoError(t, absent.listener.Close())
+	absent.listener = nil
+	require.NoError(t, founder.open())
+	founder.close()
+	force, c.nodes = true, c.nodes[:1]
+	c.open(founder)
+
+	added := c.add(true)
+	_, _, err := founder.MemberAdd(t.Context(), []string{added.url}, true)
+	require.NoError(t, err)
+	c.open(added)
 }
 
 // A member that has lost its data is removed, but keeps restarting with its first flags. It must not store its old
