@@ -56,7 +56,6 @@ func newRunner(cfg Config) *runner {
 	if cfg.Revisions == 0 {
 		r.interval = min(cfg.Period, maxInterval)
 		r.tick = r.interval / samplesPerInterval
-		r.ticksPerPeriod = int(cfg.Period / r.tick)
 	}
 	r.sample()
 	return r
@@ -64,9 +63,8 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the revision at each recent tick, oldest first. It reaches back at most one Period.
-	samples        []int64
-	ticksPerPeriod int
+	// samples holds the revision at each recent tick, oldest first. Only the first may be a whole Period old.
+	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time
 	// interval is the minimum time between two compactions.
@@ -77,8 +75,16 @@ type runner struct {
 	lastRevision int64
 }
 
+type sample struct {
+	revision int64
+	at       time.Time
+}
+
+func (r *runner) isOld(s sample) bool { return r.Clock.Since(s.at) >= r.Period }
+
 func (r *runner) sample() {
-	if r.samples = append(r.samples, r.Revision()); len(r.samples) > r.ticksPerPeriod+1 {
+	r.samples = append(r.samples, sample{r.Revision(), r.Clock.Now()})
+	for len(r.samples) > 1 && r.isOld(r.samples[1]) {
 		r.samples = r.samples[1:]
 	}
 }
@@ -87,8 +93,8 @@ func (r *runner) target() int64 {
 	switch {
 	case r.Revisions > 0:
 		return r.Revision() - r.Revisions
-	case len(r.samples) > r.ticksPerPeriod:
-		return r.samples[0]
+	case r.isOld(r.samples[0]):
+		return r.samples[0].revision
 	}
 	return 0
 }

@@ -65,6 +65,11 @@ func TestPeriodic(t *testing.T) {
 	r = newRig(24*time.Hour, 0)
 	require.Empty(t, r.pass(t, 24*time.Hour))
 	require.Equal(t, []int64{61, 661}, r.pass(t, 2*time.Hour))
+
+	// The period need not be a multiple of the tick, which is six minutes here.
+	r = newRig(65*time.Minute, 0)
+	require.Empty(t, r.pass(t, 66*time.Minute))
+	require.Equal(t, []int64{61}, r.pass(t, 6*time.Minute))
 }
 
 func TestRevisions(t *testing.T) {
