@@ -213,3 +213,14 @@ func TestValuesAreForgotten(t *testing.T) {
 	}
 	runtime.KeepAlive(b)
 }
+
+// Config.Meanwhile runs raft, which panics to stop the process. That panic must not be taken for the request's.
+func TestPanicInMeanwhile(t *testing.T) {
+	e := evaluate.New(newBench(t).store, mvcc.CoreGroup, evaluate.Config{
+		Leases: noLeases{}, Next: func() int64 { return 2 }, Meanwhile: func() { panic("raft") },
+		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 20} },
+	})
+	e.SetYieldInterval(1)
+	e.Begin(nil)
+	require.PanicsWithValue(t, "raft", func() { _, _ = e.Do(t.Context(), &evaluate.Put{Key: []byte("k")}) })
+}

@@ -74,7 +74,9 @@ type stage struct {
 	steps int
 	// yieldInterval is the number of keys between two calls of Config.Meanwhile.
 	yieldInterval int
-	scope         scope
+	// yielding is set during a call of Config.Meanwhile.
+	yielding bool
+	scope    scope
 	// limits applies to the requests of the entry being built.
 	limits Limits
 
@@ -152,9 +154,16 @@ func (s *stage) step() {
 	if s.steps++; s.steps >= s.yieldInterval {
 		s.steps = 0
 		if s.cfg.Meanwhile != nil {
-			s.cfg.Meanwhile()
+			s.yield()
 		}
 	}
+}
+
+// yield calls Config.Meanwhile. If that call panics, s.yielding stays set.
+func (s *stage) yield() {
+	s.yielding = true
+	s.cfg.Meanwhile()
+	s.yielding = false
 }
 
 // hasInflightUpTo reports whether any change in flight has a revision of rev or lower.
@@ -359,6 +368,9 @@ func (c *change) encode(e *mvcc.Effects) {
 // evaluate runs the request. A panic fails only this request.
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
+		if r.s.yielding {
+			return // The panic comes from raft, which must not continue.
+		}
 		if cause := recover(); cause != nil {
 			if r.s.cfg.Panicked != nil {
 				r.s.cfg.Panicked(op, cause, debug.Stack())
@@ -389,17 +401,17 @@ func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
 	}
-	return yieldingContext{r.ctx, r.s.cfg.Meanwhile}
+	return yieldingContext{r.ctx, r.s}
 }
 
 type yieldingContext struct {
 	context.Context
-	meanwhile func()
+	s *stage
 }
 
 // Err implements context.Context.
 func (p yieldingContext) Err() error {
-	p.meanwhile()
+	p.s.yield()
 	return p.Context.Err()
 }
 
