@@ -139,6 +139,7 @@ func TestAuthors(t *testing.T) {
 		{"two tools", pod(), pod(managed), []call{{user: "alice", verb: "patch", query: "fieldManager=edit"}, bob}, "probably alice"},
 		{"removal that blames a tool", pod(`"labels":{"a":"b","c":"d"}`), pod(managed), []call{{user: "mallory", verb: "patch", response: pod(v20)}}, "probably mallory"},
 		{"patch without effect beside a tool", pod(), pod(managed), []call{{user: "bob", verb: "patch", response: pod(v20)}}, ""},
+		{"patch without effect beside a new manager", pod(labelled), pod(managed), []call{{user: "bob", verb: "patch", response: pod(v20)}}, ""},
 		{"manager of the agent", pod(), pod(managed), []call{alice, {user: "bob", verb: "patch", agent: "edit"}}, "probably bob"},
 		{"status", pod(), pod(managed), []call{{user: "bob", verb: "patch", agent: "edit", sub: "status"}}, ""},
 		{"another time", pod(), pod(labelled), []call{{user: "bob", verb: "patch", after: 3 * time.Second, response: pod(v20)}}, ""},

@@ -214,9 +214,10 @@ func (c *change) allowsManager(r *auditlog.Request) bool {
 	})
 }
 
-// onlyRemoves reports whether the change sets no field.
+// onlyRemoves reports whether the change removes fields, and sets none.
 func (c *change) onlyRemoves() bool {
-	return !slices.ContainsFunc(objects.Changes(c.prev, c.cur), func(d objects.Change) bool { return d.After != nil })
+	changes := objects.Changes(c.prev, c.cur)
+	return len(changes) > 0 && !slices.ContainsFunc(changes, func(d objects.Change) bool { return d.After != nil })
 }
 
 // allowsSubresource reports whether a write to r's subresource could have made this change.

@@ -99,7 +99,10 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin updates t from the head of a history response. It pins t to the revision h.From, so that later reads
 // see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
-	t.Revision, t.Lacks, t.Since = h.From, h.From < h.Since, h
+	t.Revision = h.From
+	if !t.Lacks { // Only a read by time can tell that the time is older than all timestamps.
+		t.Lacks, t.Since = h.From < h.Since, h
+	}
 	t.moment = member.Moment{Revision: h.From}
 	return nil
 }

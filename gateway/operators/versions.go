@@ -327,7 +327,13 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	if q.after != nil {
 		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
-		err = s.source.Versions(ctx, &rest, p.begin, func(v *member.PastVersion) error {
+		begin := func(h *member.VersionsHead) error {
+			if h.Partly && q.path == "" { // This key has no history, but the page is about many resources.
+				h.Since, h.SinceTime = 0, time.Time{}
+			}
+			return p.begin(h)
+		}
+		err = s.source.Versions(ctx, &rest, begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
 		})
 		r.Start = append(q.after.Key, 0)
