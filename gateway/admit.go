@@ -105,8 +105,8 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 		return resp, nil
 	}
 	// Encode a long list now, while the request still holds a processor (see cpuShare).
-	held = true
-	return holdUntilSent(r, &s.codec.buffers, v), nil
+	resp, held = holdUntilSent(r, &s.codec.buffers, v), true
+	return resp, nil
 }
 
 // serveLongList answers a list that is too long for memory. The list holds its seats until its last part

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -42,12 +43,12 @@ type alarms struct {
 	// loadMu serializes calls to load, so that older alarms cannot replace newer ones. It is taken before the store's
 	// locks.
 	loadMu sync.Mutex
-	// raiseMu serializes calls to raise, so that concurrent requests raise an alarm only once.
-	raiseMu sync.Mutex
+	// raiseSem serializes calls to raise, so that concurrent requests raise an alarm only once.
+	raiseSem chan struct{}
 }
 
 func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *alarms {
-	a := &alarms{store: store, routes: routes, log: log, gauge: gauge}
+	a := &alarms{store: store, routes: routes, log: log, gauge: gauge, raiseSem: make(chan struct{}, 1)}
 	a.now.Store(new(alarmSet))
 	a.load()
 	return a
@@ -148,10 +149,19 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 	}
 }
 
+// raiseTimeout bounds a call of raise, including its wait for earlier calls.
+const raiseTimeout = 10 * time.Second
+
 // raise raises an alarm, unless it is raised already.
 func (a *alarms) raise(ctx context.Context, al alarm.Alarm) {
-	a.raiseMu.Lock()
-	defer a.raiseMu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
+	defer cancel()
+	select {
+	case a.raiseSem <- struct{}{}:
+		defer func() { <-a.raiseSem }()
+	case <-ctx.Done():
+		return
+	}
 	if slices.Contains(a.now.Load().list, al) {
 		return
 	}

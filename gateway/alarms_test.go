@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -174,4 +175,14 @@ func TestAlarmsLoadInOrder(t *testing.T) {
 	s.RecordsChanged(alarm.Table)
 	<-loaded
 	require.True(t, s.alarms.quotaReached())
+}
+
+// Without a quorum, one request waits to raise the alarm. Those behind it must still end with their contexts.
+func TestRaiseEndsWithItsRequest(t *testing.T) {
+	s, _ := serve(t, Config{}, newFakeStore())
+	s.alarms.raiseSem <- struct{}{}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember})
+	require.False(t, s.alarms.quotaReached())
 }

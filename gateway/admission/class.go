@@ -68,6 +68,10 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
+		// kube-apiserver grants a new, short lease each time it renews its entry in masterleases.
+		if r.TTL == masterLeaseTTL {
+			return call{class: Leases}
+		}
 		return call{class: Mutating}
 	case *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.HashRequest, *pb.HashKVRequest:
 		return call{class: ReadOnly}
@@ -79,6 +83,9 @@ func (l *Limiter) classify(method string, req any) call {
 	}
 	return call{class: Exempt}
 }
+
+// masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
+const masterLeaseTTL = 15
 
 // classifyTxn classifies a transaction by both of its branches, because either may run.
 func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {

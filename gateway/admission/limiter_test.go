@@ -146,6 +146,7 @@ func TestClasses(t *testing.T) {
 		{&pb.MemberListRequest{}, Exempt, Exempt},
 		{&pb.LeaseRevokeRequest{}, Exempt, Exempt},
 		{&pb.LeaseGrantRequest{}, Mutating, Mutating},
+		{&pb.LeaseGrantRequest{TTL: 15}, Leases, Leases},
 		{&pb.LeaseLeasesRequest{}, ReadOnly, ReadOnly},
 		{&pb.HashKVRequest{}, ReadOnly, ReadOnly},
 		{&pb.AuthenticateRequest{}, Passwords, Passwords},
