@@ -97,15 +97,16 @@ var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "
 // lists compares two lists item by item. It returns false if no field identifies the items.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range idFields {
-		b, order, ok := byField(before, field, nil)
+		b, order, ok := byField(before, field)
 		if !ok {
 			continue
 		}
-		a, order, ok := byField(after, field, order)
+		a, orderAfter, ok := byField(after, field)
 		if !ok {
 			continue
 		}
-		for _, name := range order {
+		added := slices.DeleteFunc(orderAfter, func(name string) bool { return b[name] != nil })
+		for _, name := range append(order, added...) {
 			c.values(path+"["+name+"]", b[name], a[name])
 		}
 		return true
@@ -113,26 +114,30 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField returns a map of the items in list, keyed by the value of the given field. It also returns order,
-// extended by the keys that order lacked. It returns false if an item lacks the field, or if two items have the
-// same key.
-func byField(list []any, field string, order []string) (map[string]any, []string, bool) {
-	items := map[string]any{}
+// byField returns a map of the items in list, keyed by the value of the given field, and the keys in the list's order.
+// It returns false if an item lacks the field, or if two items have the same key.
+func byField(list []any, field string) (items map[string]any, order []string, ok bool) {
+	items = map[string]any{}
 	for _, item := range list {
-		fields, ok := item.(map[string]any)
-		if !ok || fields[field] == nil {
-			return nil, order, false
+		fields, _ := item.(map[string]any)
+		name, ok := itemID(fields[field])
+		if !ok || items[name] != nil {
+			return nil, nil, false
 		}
-		name := fmt.Sprint(fields[field])
-		if _, twice := items[name]; twice {
-			return nil, order, false
-		}
-		items[name] = item
-		if !slices.Contains(order, name) {
-			order = append(order, name)
-		}
+		items[name], order = item, append(order, name)
 	}
 	return items, order, true
+}
+
+// itemID formats the value of one of the idFields. It returns false if the value cannot identify an item.
+func itemID(value any) (string, bool) {
+	switch value := value.(type) {
+	case string:
+		return value, true
+	case nil, map[string]any, []any:
+		return "", false
+	}
+	return fmt.Sprint(value), true
 }
 
 // OnlyStatus reports whether all changes are in the object's status.

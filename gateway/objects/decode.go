@@ -2,12 +2,14 @@ package objects
 
 import (
 	"bytes"
+	"cmp"
 	"compress/flate"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
+	"reflect"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -24,9 +26,6 @@ var (
 	encrypted     = []byte("k8s:enc:") // followed by the provider, its version and the key's name, separated by colons
 	frameMagic    = []byte("\x00k8s")  // see unframe
 )
-
-// maxInflated limits the size of a value after decompression. It is far above etcd's default limit of 1.5 MiB.
-const maxInflated = 64 << 20
 
 var (
 	// ErrNoObject means that a value is not a Kubernetes object.
@@ -64,10 +63,14 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 		err = utiljson.Unmarshal(value, &obj.Object)
 	}
 	switch {
+	case errors.Is(err, ErrTooComplex):
+		return nil, err
 	case err != nil && !errors.Is(err, ErrMetadataOnly):
 		return nil, fmt.Errorf("%w: %w", ErrNoObject, err)
 	case obj.Object == nil:
 		return nil, ErrNoObject
+	case pathBytes(obj.Object, 0, 0) > maxPathBytes:
+		return nil, ErrTooComplex
 	}
 	dropNulls(obj)
 	return obj, err
@@ -102,13 +105,22 @@ func unframe(value []byte) ([]byte, error) {
 	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
 		return nil, errors.New("the compressed value has a wrong checksum")
 	}
+	var err error
 	switch how {
 	case 0:
-		return rest, nil
 	case 1:
+		rest, err = inflate(rest)
 	default:
 		return nil, fmt.Errorf("the value uses an unknown compression algorithm (%d)", how)
 	}
+	if bytes.HasPrefix(rest, frameMagic) {
+		return nil, errors.New("the value is compressed twice")
+	}
+	return rest, err
+}
+
+// inflate decompresses a DEFLATE stream that follows its decompressed length.
+func inflate(rest []byte) ([]byte, error) {
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {
 		return nil, errors.New("the length of the compressed value is invalid or too large")
@@ -125,29 +137,50 @@ func unframe(value []byte) ([]byte, error) {
 }
 
 func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
-	typed, kind, err := scheme.Codecs.UniversalDeserializer().Decode(value, nil, nil)
-	if err == nil {
-		content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(typed)
-		if err != nil {
-			return nil, err
-		}
-		obj := &unstructured.Unstructured{Object: content}
-		obj.SetGroupVersionKind(*kind)
-		return obj, nil
-	}
 	var u runtime.Unknown
-	if uerr := u.Unmarshal(value[len(protobufMagic):]); uerr != nil || u.Kind == "" {
-		return nil, err
+	if err := u.Unmarshal(value[len(protobufMagic):]); err != nil || u.Kind == "" {
+		return nil, cmp.Or(err, errors.New("the value names no kind"))
+	}
+	if typ, known := scheme.Scheme.AllKnownTypes()[u.GroupVersionKind()]; known {
+		obj, err := fromTyped(typ, u.Raw)
+		if err == nil {
+			obj.SetGroupVersionKind(u.GroupVersionKind())
+		}
+		if err == nil || errors.Is(err, ErrTooComplex) {
+			return obj, err
+		}
 	}
 	// In protobuf, the metadata is field 1 of every kind of object. So it can be decoded without knowing the kind.
-	part := metav1.PartialObjectMetadata{}
-	_ = part.Unmarshal(u.Raw) // On an error the metadata stays empty.
+	var part metav1.PartialObjectMetadata
+	_, metadata := find(u.Raw, objectMetadata)
+	switch err := checkProtobuf(reflect.TypeOf(part.ObjectMeta), metadata); {
+	case err == nil:
+		_ = part.ObjectMeta.Unmarshal(metadata) // On an error the metadata stays incomplete.
+	case errors.Is(err, ErrTooComplex):
+		return nil, err
+	}
 	part.APIVersion, part.Kind = u.APIVersion, u.Kind
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(&part)
 	if err != nil {
 		return nil, err
 	}
 	return &unstructured.Unstructured{Object: content}, ErrMetadataOnly
+}
+
+// fromTyped decodes a protobuf message with the Go type of its kind.
+func fromTyped(typ reflect.Type, message []byte) (*unstructured.Unstructured, error) {
+	typed, ok := reflect.New(typ).Interface().(interface{ Unmarshal([]byte) error })
+	if !ok {
+		return nil, errMalformed
+	}
+	if err := checkProtobuf(typ, message); err != nil {
+		return nil, err
+	}
+	if err := typed.Unmarshal(message); err != nil {
+		return nil, err
+	}
+	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(typed)
+	return &unstructured.Unstructured{Object: content}, err
 }
 
 // dropNulls removes null values that merely stand for absent fields. In a custom resource it cleans only the metadata,

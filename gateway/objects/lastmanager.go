@@ -3,6 +3,7 @@ package objects
 import (
 	"bytes"
 	"encoding/json"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -21,6 +22,14 @@ const (
 // LastManager returns the field manager with the newest timestamp in an object's managed fields, or "". It decodes as
 // little as possible, because it is called for every object in the store.
 func LastManager(value []byte) string {
+	name := lastManager(value)
+	if len(name) > maxManagerBytes {
+		return strings.Clone(name[:maxManagerBytes])
+	}
+	return name
+}
+
+func lastManager(value []byte) string {
 	value, err := unframe(value)
 	if err != nil {
 		return ""

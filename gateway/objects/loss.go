@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"strconv"
 	"strings"
+	"sync"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -76,7 +77,6 @@ func (l *losses) message(path string, typ reflect.Type, message []byte) {
 }
 
 func (l *losses) value(path string, typ reflect.Type, content []byte) {
-	const mapValue = 2 // field number of the value in a protobuf map entry
 	switch typ.Kind() {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
@@ -95,9 +95,15 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	}
 }
 
+// fieldsByType caches the results of protobufFields.
+var fieldsByType sync.Map
+
 // protobufFields returns the fields of a struct, indexed by the field numbers in their protobuf tags, such as
 // "bytes,2,opt".
 func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
+	if cached, ok := fieldsByType.Load(typ); ok {
+		return cached.(map[protowire.Number]reflect.StructField)
+	}
 	fields := map[protowire.Number]reflect.StructField{}
 	for field := range typ.Fields() {
 		_, tag, _ := strings.Cut(field.Tag.Get("protobuf"), ",")
@@ -106,5 +112,6 @@ func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
 			fields[protowire.Number(number)] = field
 		}
 	}
+	fieldsByType.Store(typ, fields)
 	return fields
 }
