@@ -26,7 +26,7 @@ import (
 //  3. With grpc-go, JSON or compression, a response cannot be sent in parts. The server measures the response,
 //     and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits the total
 //     size of such responses.
-//  4. If a response exceeds the size limit of gRPC clients, the server ends the watch and gives a reason. The
+//  4. If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The
 //     client then lists the keys again. With etcd, the client would ask for the same events forever.
 //
 // In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
@@ -61,8 +61,10 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		ws.server.logRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
 		ws.end(w)
+		// etcd's client reports a cancellation to its caller only if CompactRevision is set.
 		return ws.send(&pb.WatchResponse{
 			Header: ws.server.header(0), WatchId: w.id, Canceled: true, CancelReason: reasonLargeRevision,
+			CompactRevision: d.Revision + 1,
 		})
 	case err == nil || ctx.Err() != nil:
 		return err

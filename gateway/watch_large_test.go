@@ -100,7 +100,7 @@ func TestWatchResponseIsBounded(t *testing.T) {
 	r := on("0", "1")
 	r.StartRevision = 2
 	w.create(r)
-	w.expect("#0@3 created", "#0@3 canceled: "+reasonLargeRevision)
+	w.expect("#0@3 created", "#0@3 canceled compacted=3: "+reasonLargeRevision)
 	r.Fragment = true
 	w.create(r)
 	w.expect("#1@3 created")

@@ -108,6 +108,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	next := w.next
 	var last, visited int64
 	for {
+		next = max(next, p.seg.base+1) // The last revisions before a segment may have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {

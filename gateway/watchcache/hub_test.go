@@ -251,6 +251,20 @@ func TestPreload(t *testing.T) {
 	require.EqualValues(t, 499, hub.window.start.Load())
 }
 
+// A member may start at a revision without events. A watcher from the past must still catch up.
+func TestPreloadBeforeAnEmptyRevision(t *testing.T) {
+	store := newFakeStore()
+	store.apply(change{"a", "1"})
+	store.revision.Add(2)
+	r := &rig{t, store, NewHub(Config{})}
+	r.hub.bind(store, store.Revision())
+	r.hub.preload()
+	require.EqualValues(t, 1, r.hub.window.events.Load())
+	s := r.hub.NewStream()
+	r.add(s, "a", "", 2)
+	require.Len(t, r.drain(s), 1)
+}
+
 // Preloading stops at a very large revision. The window then holds only the later revisions.
 func TestPreloadBehindALargeRevision(t *testing.T) {
 	store := newFakeStore()
