@@ -105,6 +105,15 @@ func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 	return f, nil
 }
 
+// Remove implements FS. It does nothing once the database has failed. A compaction may then still record its result in
+// a manifest that the next start will not read, and must not delete its inputs.
+func (fs *failStop) Remove(name string) error {
+	if fs.failed.Load() {
+		return nil
+	}
+	return fs.FS.Remove(name)
+}
+
 // Rename implements FS.
 func (fs *failStop) Rename(oldname, newname string) error {
 	return fs.check(fs.FS.Rename(oldname, newname), false)

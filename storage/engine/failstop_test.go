@@ -1,0 +1,20 @@
+package engine
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestNothingIsRemovedAfterAFailure(t *testing.T) {
+	fs := newFailStop(func(error) {})
+	fs.FS = NewMem()
+	require.NoError(t, errors.Join(fs.MkdirAll("obsolete", 0o700), fs.MkdirAll("needed", 0o700), fs.finishOpen()))
+	require.NoError(t, fs.Remove("obsolete"))
+	fs.fail(errors.New("the manifest cannot be written"))
+	require.NoError(t, fs.Remove("needed"))
+	left, err := fs.List("")
+	require.NoError(t, err)
+	require.Equal(t, []string{"needed"}, left)
+}
