@@ -117,11 +117,10 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 		return false, err
 	}
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
-		// Another writer may have encrypted the file with a key that this one lacks.
-		if err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); isDamage(err) {
-			return false, nil
-		} else if err != nil {
-			return false, err
+		// Another writer may have encrypted the file with a key that this one lacks. Replacing the file would break
+		// that writer's backups.
+		if err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); err != nil {
+			return false, fmt.Errorf("cannot reuse a stored file; all writers need the same keys: %w", err)
 		}
 	}
 	c.next.Files = append(c.next.Files, f)

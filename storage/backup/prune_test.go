@@ -30,10 +30,10 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.NoError(t, err)
 	m, err := create(t.Context(), with(added+first), content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	// This backup must not reuse the file, which it cannot decrypt.
-	own, err := create(t.Context(), with(first), content{"x": "1"}, 6, second(1))
+	_, err = create(t.Context(), with(first), content{"x": "1"}, 6, second(1))
+	require.ErrorContains(t, err, "encrypted with another key", "a backup must not use a file that it cannot decrypt")
+	_, err = create(t.Context(), with(first), content{"x": "2"}, 6, second(1))
 	require.NoError(t, err)
-	check(t, with(first), own.ID, content{"x": "1"})
 
 	for _, rule := range []backup.Retention{{Last: 2}, {Within: time.Hour}, {Last: 1, Weekly: 4}} {
 		_, err = open(t, with(first)).Prune(t.Context(), rule)
