@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -44,7 +45,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks another member whether this member has served before. If it has, confirm stops this member.
+// confirm asks another member whether this member has served before. If it has, confirm stops this member. An error
+// means that the question must be repeated.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -68,7 +70,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		// answers as the first election needs votes.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
+			return nil
 		}
+		return errors.New("too few members have answered")
 	case g.unconfirmed.Load(): // If it is not set, this member may have served since it asked.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))

@@ -5,8 +5,10 @@ import (
 	"errors"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
@@ -136,4 +138,18 @@ func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
 // RevokeExpired revokes the leases that choose returns, as if they had expired when choose was called.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
 	m.leaseKeeper.revokeExpired(ctx, choose)
+}
+
+// TermAfterHeartbeat delivers a heartbeat of core's leader, and returns core's term once it has been handled.
+func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
+	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
+	handler{m}.Raft(from, uint16(mvcc.CoreGroup), payload)
+	for range 2 { // The loop publishes its status at the end of a turn.
+		handled := make(chan struct{})
+		if err := m.backend.core.Progress(func(map[uint64]group.Progress) { close(handled) }); err != nil {
+			return 0, err
+		}
+		<-handled
+	}
+	return m.Term(), err
 }

@@ -35,30 +35,35 @@ type keyHistory struct {
 	auditLog atomic.Pointer[auditlog.Log]
 }
 
-// open opens the history, or deletes it if none is configured. The member starts even if the history cannot
-// be opened.
-func (kh *keyHistory) open() error {
-	dir := kh.backend.dir.HistoryDir()
-	if kh.cfg.History == nil {
-		if err := kh.backend.dir.checkRemoved(historyName, kh.cfg.FS.RemoveAll(dir)); err != nil {
-			return fmt.Errorf("member: cannot remove the history directory: %w", err)
-		}
+// removeIfOff deletes the history if none is configured.
+func (kh *keyHistory) removeIfOff() error {
+	if kh.cfg.History != nil {
 		return nil
 	}
-	c := kh.cfg.History
+	if err := kh.backend.dir.checkRemoved(historyName, kh.cfg.FS.RemoveAll(kh.backend.dir.HistoryDir())); err != nil {
+		return fmt.Errorf("member: cannot remove the history directory: %w", err)
+	}
+	return nil
+}
+
+// open opens the history, if one is configured. The member starts even if that fails.
+func (kh *keyHistory) open() {
+	c, dir := kh.cfg.History, kh.backend.dir.HistoryDir()
+	if c == nil {
+		return
+	}
 	a, err := history.Open(history.Config{
 		Dir: dir, FS: kh.cfg.FS, Prefix: c.Prefix, Limits: c.Limits, Resources: c.Resources,
 		Clock: kh.cfg.Clock, Logger: kh.cfg.Logger, Closed: func() int64 { return kh.backend.line.Closed() },
 	})
 	if err != nil {
 		kh.cfg.Logger.Error("cannot open the history; the member runs without it, and compacted versions are not kept", "dir", dir, "error", err)
-		return nil
+		return
 	}
 	kh.store = a
 	for _, r := range kh.backend.replicas {
 		a.Keep(r.id, r.store)
 	}
-	return nil
 }
 
 // timesHorizon returns the time before which the timestamps of revisions are deleted.

@@ -3,11 +3,15 @@ package member_test
 import (
 	"fmt"
 	"io/fs"
+	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/history"
@@ -83,4 +87,22 @@ func (n *node) history(key string) (all []string) {
 	require.NoError(t, err)
 	require.NoError(t, d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Error()) }, func(inspect.Verified) {}))
 	return all
+}
+
+// A member whose disk is full starts again once its history is turned off.
+func TestStartFreesSpaceFirst(t *testing.T) {
+	c := newCluster(t, 1, withHistory)
+	n := c.nodes[0]
+	n.close()
+	c.configure = func(cfg *member.Config) {
+		cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpCreate && strings.HasPrefix(op.Path, "data/state/") {
+				if _, err := n.fs.Stat("data/history"); err == nil {
+					return syscall.ENOSPC
+				}
+			}
+			return nil
+		}))
+	}
+	c.open(n)
 }

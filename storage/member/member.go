@@ -116,6 +116,6 @@ func newMember(cfg Config) *Member {
 	}
 	m.backups = &backups{env: e, backend: m.backend, membership: m.membership, reads: m.reads, leases: m.leases}
 	m.clocks = &clocks{env: e, network: m.network}
-	m.tokenKeys = &tokenKeys{env: e, network: m.network, membership: m.membership}
+	m.tokenKeys = &tokenKeys{env: e, network: m.network, membership: m.membership, clocks: m.clocks}
 	return m
 }

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -42,22 +43,21 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	if err := m.backend.openDatabases(); err != nil {
-		return err
-	}
-	// Discard partly received snapshots. The leader sends them again.
+	// Remove what is no longer needed first. Opening a database writes to the disk, which may be full.
+	// The leader sends partly received snapshots again.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
-	if err := m.backend.removeCheckpoints(); err != nil {
+	if err := errors.Join(m.backend.removeCheckpoints(), m.history.removeIfOff()); err != nil {
+		return err
+	}
+	if err := m.backend.openDatabases(); err != nil {
 		return err
 	}
 	if err := m.openReplicas(); err != nil {
 		return err
 	}
-	if err := m.history.open(); err != nil {
-		return err
-	}
+	m.history.open()
 	if err := m.backend.forceNewCluster(); err != nil {
 		return err
 	}

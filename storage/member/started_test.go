@@ -89,6 +89,16 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 	}
 }
 
+// A raft message may arrive before the answer that stops an emptied member.
+func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
+	c := newCluster(t, 0, nil)
+	founder, _ := c.add(false), c.add(false)
+	require.NoError(t, founder.open())
+	term, err := founder.TermAfterHeartbeat(1, 9)
+	require.NoError(t, err)
+	require.Less(t, term, uint64(9))
+}
+
 // A founder whose peers never came is made the only member. It must not wait for them to confirm that it is new.
 func TestForcedFounderAcceptsMembers(t *testing.T) {
 	force := false

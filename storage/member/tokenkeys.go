@@ -22,6 +22,7 @@ type tokenKeys struct {
 	*env
 	network    *network
 	membership *membership
+	clocks     *clocks
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
@@ -102,7 +103,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // HaveTokenKeys reports whether all current and future members support token keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's keys, and fetches the keys of the other members.
+// loop renews this member's keys, and fetches the keys of the other members. It also fetches their times, because
+// clocks drift, and a token expires by the clock of the member that issued it.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
@@ -116,6 +118,7 @@ func (k *tokenKeys) loop(ctx context.Context) {
 		for _, id := range k.network.connectedMembers() {
 			// After an error the next tick tries again.
 			_ = k.fetch(ctx, id)
+			_ = k.clocks.fetchOffset(ctx, id)
 		}
 	}
 }
