@@ -6,6 +6,9 @@ import (
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -230,13 +233,17 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 
 // changeAuth applies a change to users or roles. It fails unless the client is an administrator.
 func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
-	return toGRPC(s.users.Change(ctx, func(st *auth.State) ([]auth.Write, error) {
+	err := toGRPC(s.users.Change(bounded, func(st *auth.State) ([]auth.Write, error) {
 		// A migration copies the users from the source cluster, so refuse changes while it runs.
-		if err := s.checkNotMigrating(ctx); err != nil {
+		if err := s.checkNotMigrating(bounded); err != nil {
 			return nil, err
 		}
 		return change(st)
 	}))
+	if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
+		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would send the change again.
+	}
+	return err
 }

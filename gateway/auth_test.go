@@ -188,3 +188,18 @@ func waitingIn(t *testing.T, reg prometheus.Gatherer, class string) (n int) {
 	}
 	return n
 }
+
+// stalledRecords is a store whose writes of records never finish.
+type stalledRecords struct{ *fakeStore }
+
+func (stalledRecords) WriteRecords(ctx context.Context, _ string, _ int64, _ []mvcc.RecordWrite) (int64, error) {
+	<-ctx.Done()
+	return 0, ctx.Err()
+}
+
+// A change of users that times out must fail with an error that etcd's client does not retry.
+func TestAuthChangeTimesOut(t *testing.T) {
+	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
+	_, err := pb.NewAuthClient(dial(t, addr)).RoleAdd(within(t), &pb.AuthRoleAddRequest{Name: "r"})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
