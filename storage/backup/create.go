@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"filippo.io/age"
 )
 
 // Creation adds one backup to a repository. It must be closed, and is not safe for concurrent use.
@@ -117,10 +119,15 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 		return false, err
 	}
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
-		// Another writer may have encrypted the file with a key that this one lacks. Replacing the file would break
-		// that writer's backups.
-		if err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); err != nil {
+		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
+		case errors.As(err, new(*age.NoIdentityMatchError)):
+			// Another writer has encrypted the file with a key that this one lacks. Replacing the file would break
+			// that writer's backups.
 			return false, fmt.Errorf("cannot reuse a stored file; all writers need the same keys: %w", err)
+		case isDamage(err):
+			return false, nil
+		case err != nil:
+			return false, err
 		}
 	}
 	c.next.Files = append(c.next.Files, f)

@@ -139,7 +139,7 @@ func Open(cfg Config) (*DB, error) {
 		MaxOpenFiles:                4096,
 		BytesPerSync:                1 << 20,
 		MaxManifestFileSize:         cmp.Or(cfg.manifestBytes, manifestBytes),
-		Logger:                      logger{cfg.Logger, cfg.Fatal},
+		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
 	}
 	// WithFSDefaults makes Pebble detect slow disk operations until the database is closed. Without this call,

@@ -35,6 +35,8 @@ type failStop struct {
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
+	// aborted is set by abort.
+	aborted atomic.Bool
 }
 
 func newFailStop(fatal func(error)) *failStop {
@@ -49,6 +51,15 @@ func (fs *failStop) fail(err error) {
 	if !fs.failOpen(err) {
 		fs.fatal(err)
 	}
+}
+
+// abort is like fail, for errors that Pebble itself calls fatal. It also stops the deletion of files. A compaction may
+// still record its result in a manifest that the next start will not read, and must not delete its inputs.
+//
+// After other failures Pebble may delete files, because partly written tables may have filled the disk.
+func (fs *failStop) abort(err error) {
+	fs.aborted.Store(true)
+	fs.fail(err)
 }
 
 // failOpen makes the running call of Open fail with err. It returns false if the database is already open.
@@ -105,10 +116,9 @@ func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 	return f, nil
 }
 
-// Remove implements FS. It does nothing once the database has failed. A compaction may then still record its result in
-// a manifest that the next start will not read, and must not delete its inputs.
+// Remove implements FS. It does nothing after abort.
 func (fs *failStop) Remove(name string) error {
-	if fs.failed.Load() {
+	if fs.aborted.Load() {
 		return nil
 	}
 	return fs.FS.Remove(name)

@@ -7,12 +7,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestNothingIsRemovedAfterAFailure(t *testing.T) {
+func TestNothingIsRemovedAfterAbort(t *testing.T) {
 	fs := newFailStop(func(error) {})
 	fs.FS = NewMem()
 	require.NoError(t, errors.Join(fs.MkdirAll("obsolete", 0o700), fs.MkdirAll("needed", 0o700), fs.finishOpen()))
+	fs.fail(errors.New("the disk is full"))
 	require.NoError(t, fs.Remove("obsolete"))
-	fs.fail(errors.New("the manifest cannot be written"))
+	fs.abort(errors.New("the manifest cannot be written"))
 	require.NoError(t, fs.Remove("needed"))
 	left, err := fs.List("")
 	require.NoError(t, err)

@@ -100,16 +100,16 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 // asked to finish. The command must not report plain success.
 func TestFinishReportsLosses(t *testing.T) {
 	t.Parallel()
-	put := func(t *testing.T, c *clientv3.Client) error { _, err := c.Put(t.Context(), "late", "1"); return err }
+	put := func(c *clientv3.Client) error { _, err := c.Put(t.Context(), "late", "1"); return err }
 	for name, tc := range map[string]struct {
-		change      func(*testing.T, *clientv3.Client) error
+		change      func(*clientv3.Client) error
 		killSource  bool
 		want, again string
 	}{
 		"put":                       {change: put, want: "1 revisions are lost", again: "the destination lacks these 1 revisions"},
 		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked", again: "the source cannot be checked"},
 		"new role": {
-			change: func(t *testing.T, c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
+			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
 			want:   "users or roles changed", again: "there is nothing left to mirror",
 		},
 	} {
@@ -129,7 +129,7 @@ func TestFinishReportsLosses(t *testing.T) {
 			changed := make(chan error, 1)
 			out, err := newMigration(t, b, from[0].client, relay(t, to[0].client, func(method string, _ int) bool {
 				if method == "Finish" && len(changed) == 0 {
-					changed <- tc.change(t, source)
+					changed <- tc.change(source)
 					if tc.killSource {
 						_ = old.Kill()
 					}
