@@ -3,12 +3,11 @@ package gateway
 import (
 	"context"
 	"encoding/base64"
+	"errors"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -235,15 +234,15 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
-	err := toGRPC(s.users.Change(bounded, func(st *auth.State) ([]auth.Write, error) {
+	err := s.users.Change(bounded, func(st *auth.State) ([]auth.Write, error) {
 		// A migration copies the users from the source cluster, so refuse changes while it runs.
 		if err := s.checkNotMigrating(bounded); err != nil {
 			return nil, err
 		}
 		return change(st)
-	}))
-	if status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil {
+	})
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would send the change again.
 	}
-	return err
+	return toGRPC(err)
 }
