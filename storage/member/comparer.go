@@ -64,8 +64,11 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
+// maxOvertaken is how often compareSelf starts again because the other members have compacted its revision.
+const maxOvertaken = 2
+
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
-	for {
+	for overtaken := 0; ; {
 		// Checksums are comparable only if the members have the same compacted revision. This member may not have
 		// applied the latest compaction yet, so try to catch up first.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
@@ -75,8 +78,10 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 		if err != nil {
 			return Comparison{}, err
 		}
-		c, err := cp.compareSelfAt(ctx, rev)
-		if !errors.Is(err, mvcc.ErrCompacted) {
+		c, again, err := cp.compareSelfAt(ctx, rev)
+		if err == nil && len(c.Compared) == 1 && len(again.compactedPast) > 0 && overtaken < maxOvertaken {
+			overtaken++
+		} else if !errors.Is(err, mvcc.ErrCompacted) {
 			return c, err
 		}
 	}
@@ -84,18 +89,18 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 
 // compareSelfAt compares this member's data at revision rev with the data of the other members. The first
 // members that answer are enough if they form an agreeing majority.
-func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, error) {
+func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
 		c, again, err := cp.compareAt(ctx, rev, members, minAgreeing)
 		if err != nil || len(again.otherCompaction) == 0 {
-			return c, err
+			return c, again, err
 		}
 		// Some members have a different compacted revision, so compare only their live keys. If no majority agrees
 		// on the live keys, repeat the comparison with all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
-			return c, err
+			return c, again, err
 		}
 	}
 }

@@ -45,11 +45,17 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the live keys of the members in ids, and adds the outcome to c. It does nothing if c already
-// shows a difference. It waits at most limit for the answers.
+// compareLive compares the live keys of the members in ids, and adds the outcome to c. It does nothing if a majority
+// in c has already outvoted a member. It waits at most limit for the answers.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
-	if len(c.Different) > 0 || len(ids) == 0 {
+	isTie := len(c.Different) == len(c.Compared)
+	if len(c.Different) > 0 && !isTie || len(ids) == 0 {
 		return c, nil
+	}
+	agreeing := c.Compared
+	if isTie { // The members in ids can break the tie, if the others hash their live keys too.
+		agreeing = []uint64{cp.id.MemberID}
+		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
 	answers, err := cp.askLive(ctx, ids, c.Revision, limit)
 	if err != nil || len(answers) == 0 {
@@ -60,7 +66,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		return c, err
 	}
 	hashes := map[uint64]uint32{}
-	for _, id := range c.Compared {
+	for _, id := range agreeing {
 		hashes[id] = own.Hash
 	}
 	for id, theirs := range answers {
@@ -70,7 +76,11 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 			hashes[id] = ^own.Hash // Force a mismatch: that member compacted beyond the cluster's revision.
 		}
 	}
-	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)
+	different := outvoted(hashes)
+	if isTie && (len(hashes) <= len(ids) || len(different) == 0) {
+		return c, nil // A member has not answered, or the difference is in old versions.
+	}
+	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	return c, nil
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -163,4 +164,40 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 			return len(got.Compared) > 1 && slices.Contains(got.Different, n.id()) == (n == bad)
 		}, "the member is not compared")
 	}
+}
+
+// Two members differ, and the third has another compacted revision. It must still break the tie.
+func TestCompareBreaksATie(t *testing.T) {
+	c := newCluster(t, 3, nil)
+	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
+	bad.put("k", "v")
+	bad.put("other", "v")
+	c.same()
+	bad.close()
+	bad.damage("k")
+	c.open(bad)
+	third.CompactUnnoticed(third.Revision() - 1)
+	c.eventually(func() bool { return healthy.IsConnected(bad.id()) && healthy.IsConnected(third.id()) }, "the members do not connect")
+	got, err := healthy.Compare(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, []uint64{bad.id()}, got.Different)
+}
+
+// A compaction overtakes the revision that is being hashed. A caller that has named no revision still gets an answer.
+func TestHashOvertakenByCompaction(t *testing.T) {
+	var overtake atomic.Pointer[func()]
+	c := newCluster(t, 1, func(cfg *member.Config) {
+		cfg.FS = hangingCopies{cfg.FS, func() {
+			if fn := overtake.Swap(nil); fn != nil {
+				(*fn)()
+			}
+		}}
+	})
+	n := c.nodes[0]
+	n.put("too large to be hashed in place", strings.Repeat("v", 1<<17))
+	overtake.Store(new(func() { n.do(&evaluate.Compact{Revision: n.put("k", "v")}) }))
+	res, err := n.HashKV(t.Context(), 0)
+	require.NoError(t, err)
+	require.Nil(t, overtake.Load())
+	require.Equal(t, n.Revision(), res.HashRevision)
 }

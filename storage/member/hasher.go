@@ -88,11 +88,15 @@ func (hs *hasher) hashAt(
 		return HashResult{}, err
 	}
 	present := hs.backend.line.Present()
-	switch {
-	case rev > present:
+	if rev > present {
 		return HashResult{}, mvcc.ErrFutureRevision
-	case rev <= 0:
-		rev = present
+	}
+	if rev <= 0 {
+		res, err := hs.hashAt(ctx, present, hashOf)
+		if now := hs.backend.line.Present(); errors.Is(err, mvcc.ErrCompacted) && now > present {
+			return hs.hashAt(ctx, now, hashOf) // A compaction has overtaken the first attempt.
+		}
+		return res, err
 	}
 	// Apply the timeout only to this wait. The hashing that follows reads all keys, and may take arbitrarily long.
 	wait, cancel := hs.withRequestTimeout(ctx)
