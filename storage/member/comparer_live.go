@@ -53,7 +53,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		return c, nil
 	}
 	agreeing := c.Compared
-	if isTie { // The members in ids can break the tie, if the others hash their live keys too.
+	if isTie { // Break the tie by comparing the live keys of both the tied members and those in ids.
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
@@ -77,8 +77,9 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		}
 	}
 	different := outvoted(hashes)
-	if isTie && (len(hashes) <= len(ids) || len(different) == 0) {
-		return c, nil // A member has not answered, or the difference is in old versions.
+	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
+	if isTie && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
+		return c, nil // A member has not answered, or the tied members differ only in old versions.
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
