@@ -242,7 +242,7 @@ func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]
 		return change(st)
 	})
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would send the change again.
+		return rpctypes.ErrGRPCTimeout // Do not return DeadlineExceeded: etcd's client would retry the change.
 	}
 	return toGRPC(err)
 }

@@ -52,7 +52,7 @@ func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 	require.Zero(t, changes)
 }
 
-// An interrupted Finish may have copied users that were then deleted at the source. They must not stay unnoticed.
+// An interrupted Finish may have copied users that were then deleted at the source. importUsers must report them.
 func TestImportFindsSurplusUsers(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)

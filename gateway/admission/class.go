@@ -68,7 +68,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver grants a new, short lease each time it renews its entry in masterleases.
+		// kube-apiserver grants a new, short lease each time it renews its entry in masterleases. The request has no
+		// key, so recognize it by its TTL.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}

@@ -184,7 +184,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// A write that only removes fields adds no entry to managedFields, and its sender can edit the other entries.
+		// A write that only removes fields adds no entry to managedFields, and may forge the other entries. So a
+		// different manager does not rule r out.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}

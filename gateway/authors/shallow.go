@@ -2,10 +2,10 @@ package authors
 
 import "io"
 
-// maxDepth is deeper than any field that the webhook reads.
+// maxDepth is the nesting depth at which shallowReader discards content. The webhook reads no field that deep.
 const maxDepth = 100
 
-// shallowReader passes JSON on, and overwrites with spaces everything inside an object or array at maxDepth.
+// shallowReader reads JSON from r, and replaces the contents of objects and arrays at depth maxDepth with spaces.
 //
 // encoding/json refuses input that is nested more than 10,000 deep, and cannot continue after it. kube-apiserver accepts
 // a patch of exactly that depth, and nests it in an event. Without this reader, any user could make the rest of a batch

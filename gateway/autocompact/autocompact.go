@@ -63,7 +63,7 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the revision at each recent tick, oldest first. Only the first may be a whole Period old.
+	// samples holds the revision at each recent tick, oldest first. All samples except the first are younger than Period.
 	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time

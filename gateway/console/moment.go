@@ -100,7 +100,9 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	if !t.Lacks { // Only a read by time can tell that the time is older than all timestamps.
+	// Never clear Lacks. Later reads use the revision, so they cannot detect that the time precedes the oldest
+	// timestamp.
+	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}
 	t.moment = member.Moment{Revision: h.From}

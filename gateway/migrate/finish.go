@@ -89,8 +89,8 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls check for each URL of the source, until one call succeeds. The migration was finished at the given
-// revision. checkSource does not retry, because the operator may have stopped the source for good.
+// checkSource calls check for each URL of the source, until one call succeeds. Its error names the revision at which
+// the migration finished. checkSource does not retry, because the operator may have stopped the source for good.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)

@@ -314,7 +314,7 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	case lost > 0:
-		return fmt.Errorf("%w at revision %d; clients have written to the source since, and the destination lacks these %d revisions",
+		return fmt.Errorf("%w at revision %d; the source has later writes that were not copied (revisions lost: %d)",
 			ErrFinished, st.FinishedRevision, lost)
 	}
 	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)

@@ -118,7 +118,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r == nil // A TTL of 0 means less than a second.
+		leaseEnded[id] = r == nil // A lease with a TTL of 0 is still alive: it has less than a second left.
 	}
 	return leaseEnded[id], nil
 }

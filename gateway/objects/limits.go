@@ -15,20 +15,21 @@ const (
 	maxInflated = 16 << 20
 	// maxDepth limits the nesting of an object.
 	maxDepth = 200
-	// maxMessages limits the number of protobuf messages in an object. An empty one takes two bytes, and becomes a
-	// Go struct of several hundred.
+	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
+	// a struct of several hundred bytes.
 	maxMessages = 200_000
 	// maxPathBytes limits the total length of the paths of an object's fields. That total bounds the result of Changes,
 	// and the indentation of the object's YAML.
 	maxPathBytes = 64 << 20
-	// maxQuantityBytes and maxExponentBytes limit a quantity such as 1e-9, because parsing it computes the power.
+	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
+	// quantity such as 1e-2000000000 is very slow.
 	maxQuantityBytes, maxExponentBytes = 1 << 10, 4
 	// maxManagerBytes is kube-apiserver's limit for the name of a field manager.
 	maxManagerBytes = 128
 )
 
 var (
-	// ErrTooComplex means that a value is not decoded, because that would cost far more than its size justifies.
+	// ErrTooComplex is returned if decoding a value would take too much time or memory.
 	ErrTooComplex = errors.New("the object has too many fields, is nested too deeply, or has a huge number")
 
 	errMalformed = errors.New("malformed protobuf")

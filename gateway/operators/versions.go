@@ -328,7 +328,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			if h.Partly && q.path == "" { // This key has no history, but the page is about many resources.
+			// The history does not keep this key. Ignore its Since, which does not apply to the page's other
+			// resources.
+			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
 			return p.begin(h)

@@ -97,7 +97,7 @@ func TestLongMessageFails(t *testing.T) {
 }
 
 // TestSendDoesNotWaitForTheClient sends a short part to a client that does not read, over a connection without direct
-// access to its socket. The handler may hold resources that other clients need.
+// access to its socket. Send must not block, because the handler may hold resources that other clients need.
 func TestSendDoesNotWaitForTheClient(t *testing.T) {
 	sent := make(chan error, 1)
 	srv, _ := run(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {

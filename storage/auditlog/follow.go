@@ -97,8 +97,8 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 		cursor = answer[:cursorLen]
 		if err := l.commit(rows, key, cursor); err != nil {
 			if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
-				l.cfg.Logger.Warn("cannot store another member's audit events; they will be lost unless this is fixed in time",
-					"within", l.cfg.CatchUp, "suppressed", skipped, "error", err)
+				l.cfg.Logger.Warn("cannot store audit events from another member; retrying until they expire",
+					"expire_after", l.cfg.CatchUp, "suppressed", skipped, "error", err)
 			}
 			return err
 		}

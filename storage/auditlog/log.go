@@ -51,7 +51,8 @@ const (
 	minFreeBytes = 512 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
-	// maxDecoded is the maximum number of requests that it decodes. They include slow requests that began later.
+	// maxDecoded is the maximum number of requests that one call of Find decodes. Find also decodes, and then skips,
+	// requests that began after the interval.
 	maxDecoded = 16 * maxFound
 )
 
@@ -270,8 +271,9 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for key that overlap the interval [from, to]. If the interval starts before the
-// beginning of the key's history (Config.Horizon) or of the log, the result could be incomplete, so Find returns nothing.
+// Find returns the requests for key that overlap the interval [from, to]. It returns nothing if the result could be
+// incomplete: that is, if the interval starts before Config.Horizon, or if requests from that time were deleted for
+// lack of room.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

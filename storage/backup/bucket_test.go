@@ -316,7 +316,7 @@ func TestPruneBeforeFirstBackup(t *testing.T) {
 	require.Zero(t, m.NewBytes)
 }
 
-// Another writer's lock is no sign that the location is used for something else.
+// A bucket that holds only another writer's lock counts as empty.
 func TestCreateBesideALock(t *testing.T) {
 	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: &memBucket{objects: map[string][]byte{"locks/create-x": nil}}})
 	require.NoError(t, err)

@@ -123,7 +123,7 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 		case errors.As(err, new(*age.NoIdentityMatchError)):
 			// Another writer has encrypted the file with a key that this one lacks. Replacing the file would break
 			// that writer's backups.
-			return false, fmt.Errorf("cannot reuse a stored file; all writers need the same keys: %w", err)
+			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
 		case isDamage(err):
 			return false, nil
 		case err != nil:

@@ -151,7 +151,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// A killed Prune may have removed manifests without a sync. They must not return after their files are gone.
+	// A killed Prune may have removed manifests without a sync. Sync now, so that a power failure cannot bring back a
+	// manifest whose files are deleted.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Retention selects the backups that Prune keeps. A backup is kept if any field selects it. The newest
-// backup and the newest state are always kept.
+// Retention selects the backups that Prune keeps. A backup is kept if any field selects it. Prune always keeps the
+// newest backup, and the backup that "restore latest" would use.
 type Retention struct {
 	// Last is the number of newest backups to keep. Every moment since the oldest of them also stays restorable.
 	Last int

@@ -53,10 +53,11 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, for errors that Pebble itself calls fatal. It also stops the deletion of files. A compaction may
-// still record its result in a manifest that the next start will not read, and must not delete its inputs.
+// abort is like fail, for errors that Pebble itself calls fatal. It also stops the deletion of files. A running LSM
+// compaction may still record its result in a manifest that the next start will not read. That start needs the
+// compaction's input tables.
 //
-// After other failures Pebble may delete files, because partly written tables may have filled the disk.
+// The method fail does not stop deletions, so that Pebble can remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {
 	fs.aborted.Store(true)
 	fs.fail(err)

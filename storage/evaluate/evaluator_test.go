@@ -214,7 +214,7 @@ func TestValuesAreForgotten(t *testing.T) {
 	runtime.KeepAlive(b)
 }
 
-// Config.Meanwhile runs raft, which panics to stop the process. That panic must not be taken for the request's.
+// Config.Meanwhile runs raft, which panics to stop the process. The evaluator must not recover from that panic.
 func TestPanicInMeanwhile(t *testing.T) {
 	e := evaluate.New(newBench(t).store, mvcc.CoreGroup, evaluate.Config{
 		Leases: noLeases{}, Next: func() int64 { return 2 }, Meanwhile: func() { panic("raft") },

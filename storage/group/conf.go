@@ -207,7 +207,7 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 }
 
 // isLastVoter reports whether id is the only voter, and this replica is no longer part of the group. Every committed
-// entry in this replica's log is then on that voter's disk, so this replica may vote for it whatever their logs hold.
+// entry in this replica's log is then on that voter's disk, so this replica may vote for it without comparing logs.
 //
 // The voter asks for the vote if it does not know that the removal is committed. A refusal would leave the group
 // without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
@@ -216,8 +216,8 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The configuration is outdated if the log holds a later change, as the log of a joining member may. Entries that
-	// are not yet written cannot be checked. The candidate will ask again.
+	// The log may hold a configuration change that is not applied yet, for example on a joining member. Only written
+	// entries can be checked, so return false while writes are pending. The candidate will ask again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

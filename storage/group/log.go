@@ -137,7 +137,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 // Bootstrapped reports whether the log has ever been written.
 func (l *Log) Bootstrapped() bool { return l.begun }
 
-// IsUnused reports whether the log is as the function Bootstrap has left it: it has no entries, and no later term.
+// IsUnused reports whether the log has stored no entry and no new term since it was bootstrapped.
 func (l *Log) IsUnused() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a founding member with a new log out of raft, until the other members confirm that it has never
+// amnesiaGuard keeps a founding member with an unused log out of raft until enough peers confirm that it has never
 // served. A member that has lost its data has forgotten its votes and the writes that it acknowledged, so it could
 // help to elect a leader that lacks them.
 //
@@ -24,7 +24,7 @@ type amnesiaGuard struct {
 	unconfirmed atomic.Bool
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
-	// confirmedBy holds the members that do not know this member as one that has served.
+	// confirmedBy holds the peers that have no record of this member having served.
 	confirmedBy map[uint64]bool
 }
 
@@ -36,8 +36,9 @@ func (g *amnesiaGuard) looksNew() bool {
 // arm starts the guard. REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog waits until this member no longer looks new. It must not be recorded as having served before then, or a
-// power failure could make it look like a member that has lost its data.
+// awaitUsedLog waits until this member no longer looks new. The member must not publish its client URLs earlier.
+// Otherwise a power failure could leave it recorded as having served, but with an unused log, which looks like data
+// loss.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -66,14 +67,14 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// If the other member knows of no member that has served, it may have lost its own data. So wait for as many
-		// answers as the first election needs votes.
+		// If the other member knows of no member that has served, it may have lost its own data. So wait until this
+		// member and those that have confirmed form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
 		return errors.New("too few members have answered")
-	case g.unconfirmed.Load(): // If it is not set, this member may have served since it asked.
+	case g.unconfirmed.Load(): // Another peer may have confirmed this member during the call.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

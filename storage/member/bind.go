@@ -103,7 +103,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// If the cluster has this member's flags but does not list it, the member has been removed.
+	// If the cluster ID matches but this member is not listed, the member has been removed.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {

@@ -12,7 +12,7 @@ import (
 
 // clocks tracks the offsets of the other members' clocks. With these offsets, this member can tell the current
 // time on another member, and compare it with a timestamp from that member. Members exchange their times when
-// they connect, and again with their token keys.
+// they connect, and again at every tokenKeyInterval.
 //
 // A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the
 // offsets stay valid if a wall clock is adjusted.

@@ -64,7 +64,7 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken is how often compareSelf starts again because the other members have compacted its revision.
+// maxOvertaken is the maximum number of times that compareSelf retries because other members have compacted its revision.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {

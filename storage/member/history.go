@@ -149,7 +149,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// Either no timestamps were recorded at t, or this group's may have been deleted since.
+		// h is incomplete if timestamps were not yet recorded at t, or if this group's timestamps for t may have been
+		// deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -192,7 +193,7 @@ type extent struct {
 	droppedSlots int64
 }
 
-// extentOf returns the extent of the history a, which may be nil.
+// extentOf returns the extent of the given history. The history may be nil.
 func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.droppedSlots = a.Slots.Load()
@@ -206,7 +207,7 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision from which the member has seen all changes of a group, and its time if that is
-// known. afterGap reports whether the history, which may be nil, also holds older versions.
+// known. afterGap is true if the history also holds versions from before a gap. The history may be nil.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {

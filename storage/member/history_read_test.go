@@ -356,7 +356,7 @@ func (c *shifted) Now() time.Time { return c.Real.Now().Add(time.Duration(c.by.L
 
 func (c *shifted) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
 
-// A time whose timestamps are deleted must not silently select a later state.
+// A read at a time before the oldest timestamp must be reported as incomplete.
 func TestTimeBeforeTheTimestamps(t *testing.T) {
 	now := new(shifted)
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })

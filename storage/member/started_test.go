@@ -99,7 +99,8 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	require.Less(t, term, uint64(9))
 }
 
-// A founder whose peers never came is made the only member. It must not wait for them to confirm that it is new.
+// A founder whose peers never started is restarted with ForceNewCluster. It must not wait for them to confirm that it
+// is new.
 func TestForcedFounderAcceptsMembers(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force && !cfg.Join })

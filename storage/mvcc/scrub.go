@@ -29,8 +29,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom is like Scrubbed, but also counts a deletion that is in progress. A read that has ended before the call
-// has missed no version that was current at the returned revision or later.
+// CompleteFrom is like Scrubbed, but also counts a deletion that is in progress. Call it after a read: that read saw
+// every version that was current at or after the returned revision.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the

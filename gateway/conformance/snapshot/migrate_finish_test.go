@@ -93,7 +93,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Empty(t, left.Kvs)
 	do(t, source, clientv3.OpPut("late", "1"))
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
-	waitForText(t, mirror.output, "the destination lacks these 1 revisions")
+	waitForText(t, mirror.output, "not copied (revisions lost: 1)")
 }
 
 // TestFinishReportsLosses changes the source after the last check of "migrate finish", while the destination is being
@@ -106,7 +106,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		killSource  bool
 		want, again string
 	}{
-		"put":                       {change: put, want: "1 revisions are lost", again: "the destination lacks these 1 revisions"},
+		"put":                       {change: put, want: "1 revisions are lost", again: "not copied (revisions lost: 1)"},
 		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked", again: "the source cannot be checked"},
 		"new role": {
 			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },

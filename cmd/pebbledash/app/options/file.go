@@ -31,7 +31,7 @@ type section struct {
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// onlyListed is set if keys that are not in flags have no effect.
+	// onlyListed is true if the section ignores every key that is missing from the flags map.
 	onlyListed bool
 }
 
@@ -60,7 +60,8 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// etcd's sections above have no key for a revocation list, so its users name the Go fields.
+			// In etcd, the transport-security sections have no key for a CRL. Users set it through the Go field names
+			// of embed.Config instead.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},

@@ -34,7 +34,7 @@ import (
 //
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
 //	delete NAME...
-//	unseen LINE                                        is like LINE, but comes too late for the history
+//	unseen LINE                                        runs LINE without recording it in the history
 //	moment                                             marks the moment to go back to
 //
 // The commands are

@@ -71,7 +71,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		return fmt.Errorf("cannot check its volume: %w", err)
 	}
 	// Read the claim after the volume. If another client has just restored the claim, the volume may be bound again,
-	// and reserving it would cut that claim off.
+	// and reserving the volume would break that binding.
 	if restored, _ := p.get(ctx, claim.Ref); restored != nil {
 		return errChanged
 	}
