@@ -158,7 +158,7 @@ func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) 
 	return errors.Join(err, ctx.Err())
 }
 
-// impatientPuts sends puts at a fixed rate after the warm-up. The latency of a failed put is recorded as putPatience.
+// impatientPuts sends puts at a fixed rate after the warm-up. A failed put counts as having taken putPatience.
 func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)

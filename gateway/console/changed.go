@@ -305,7 +305,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 // continueAt makes the next page start at nextRev. newestRev is the revision at which this page starts.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// The next page would start at the same revision, and so repeat this page. Skip the remaining changes of
+		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of
 		// that revision, and show a warning.
 		p.Older, p.Partly = nextRev-1, true
 	}

@@ -184,8 +184,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 func (s *Step) keepVolumeBinding() error {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
-		return fmt.Errorf("a newer claim has the same name but is not bound to the old volume %s; first stop the "+
-			"workload that uses the newer claim, then delete that claim", was)
+		return fmt.Errorf("the claim was recreated and no longer uses its old volume %s; first stop the "+
+			"workload that uses the claim, then delete the claim", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}
