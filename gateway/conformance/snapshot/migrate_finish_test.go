@@ -93,7 +93,6 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Empty(t, left.Kvs)
 	do(t, source, clientv3.OpPut("late", "1"))
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
-	waitForText(t, mirror.output, "not copied (revisions lost: 1)")
 }
 
 // TestFinishReportsLosses changes the source after the last check of "migrate finish", while the destination is being
