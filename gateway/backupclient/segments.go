@@ -128,13 +128,9 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	}
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, s.token))
 	defer cancel()
-	waiting, stopWaiting := context.WithTimeout(ctx, headLimit)
-	defer stopWaiting()
-	inTime := context.AfterFunc(waiting, cancel)
-	changes, err := openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
-	if !inTime() {
-		err = errNoHead
-	}
+	changes, err := callWithin(headLimit, errNoHead, func() (*changeStream, error) {
+		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
+	}, cancel)
 	if err != nil {
 		s.tryNextEndpoint()
 		return backup.Mark{}, err

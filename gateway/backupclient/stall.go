@@ -14,12 +14,17 @@ var errStalled = errors.New("the member stopped sending data")
 
 // recvInTime calls recv. If recv blocks for stallLimit, recvInTime calls cancel, which must unblock it.
 func recvInTime[M any](recv func() (M, error), cancel context.CancelFunc) (M, error) {
-	waiting, stopWaiting := context.WithTimeout(context.Background(), stallLimit)
+	return callWithin(stallLimit, errStalled, recv, cancel)
+}
+
+// callWithin calls fn. If fn is still running after limit, callWithin calls cancel, and returns the error tooLate.
+func callWithin[R any](limit time.Duration, tooLate error, fn func() (R, error), cancel context.CancelFunc) (R, error) {
+	waiting, stopWaiting := context.WithTimeout(context.Background(), limit)
 	defer stopWaiting()
 	inTime := context.AfterFunc(waiting, cancel)
-	msg, err := recv()
+	result, err := fn()
 	if !inTime() {
-		err = errStalled
+		err = tooLate
 	}
-	return msg, err
+	return result, err
 }
