@@ -288,6 +288,14 @@ func (n *node) ready() {
 	}
 }
 
+// awaitPublished waits until n knows the client URLs of all members.
+func (n *node) awaitPublished() {
+	n.c.t.Helper()
+	n.c.eventually(func() bool {
+		return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
+	}, "a member did not publish its client URLs")
+}
+
 // close stops a member cleanly, if it is running.
 func (n *node) close() {
 	n.c.t.Helper()
@@ -441,9 +449,7 @@ func TestClusterWrites(t *testing.T) {
 func TestClusterMembers(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	for _, n := range c.nodes {
-		c.eventually(func() bool {
-			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-		}, "a member did not publish its client URLs")
+		n.awaitPublished()
 		members := n.Members()
 		require.Len(t, members, 3)
 		for _, m := range members {
@@ -849,9 +855,7 @@ func TestJoinIsRefused(t *testing.T) {
 	c.open(added)
 
 	// A member that has already served clients cannot rejoin after losing its data.
-	c.eventually(func() bool {
-		return !slices.ContainsFunc(first.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-	}, "a member did not publish its client URLs")
+	first.awaitPublished()
 	added.close()
 	added.fs = engine.NewMem()
 	added.refused("has already been bootstrapped, but its data directory is empty")

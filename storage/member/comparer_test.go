@@ -144,8 +144,9 @@ func TestCompareBesideHangingMember(t *testing.T) {
 	}
 }
 
-// A member that is starting can compare its data with other members, even if their compacted revisions differ.
-func TestCompareSelfAcrossCompactions(t *testing.T) {
+// newDamagedCluster returns a cluster of three, whose first member has a damaged key.
+func newDamagedCluster(t *testing.T) *cluster {
+	t.Helper()
 	c := newCluster(t, 3, nil)
 	bad := c.nodes[0]
 	bad.put("k", "v")
@@ -154,6 +155,13 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 	bad.close()
 	bad.damage("k")
 	c.open(bad)
+	return c
+}
+
+// A member that is starting can compare its data with other members, even if their compacted revisions differ.
+func TestCompareSelfAcrossCompactions(t *testing.T) {
+	c := newDamagedCluster(t)
+	bad := c.nodes[0]
 	for i, n := range c.nodes[1:] {
 		n.CompactUnnoticed(n.Revision() - int64(i))
 	}
@@ -168,14 +176,8 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 
 // Two members differ, and the third has another compacted revision. It must still break the tie.
 func TestCompareBreaksATie(t *testing.T) {
-	c := newCluster(t, 3, nil)
+	c := newDamagedCluster(t)
 	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
-	bad.put("k", "v")
-	bad.put("other", "v")
-	c.same()
-	bad.close()
-	bad.damage("k")
-	c.open(bad)
 	third.CompactUnnoticed(third.Revision() - 1)
 	c.eventually(func() bool { return healthy.IsConnected(bad.id()) && healthy.IsConnected(third.id()) }, "the members do not connect")
 	got, err := healthy.Compare(t.Context())

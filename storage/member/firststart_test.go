@@ -1,7 +1,6 @@
 package member_test
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -60,9 +59,7 @@ func TestRestoredTwice(t *testing.T) {
 	c.open(c.nodes[:2]...)
 	c.open(late)
 	for _, n := range c.nodes[:2] {
-		c.eventually(func() bool {
-			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-		}, "a member is not known to have served")
+		n.awaitPublished()
 	}
 	late.close()
 	restore(late)

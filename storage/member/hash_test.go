@@ -39,8 +39,7 @@ func TestHashOfMuch(t *testing.T) {
 	require.NoError(t, n.EachVersion(t.Context(), func(*mvcc.Version) error { return nil }))
 	// A compaction must not change the hash at the compacted revision.
 	head, before := hash(0), hash(rev)
-	n.do(&evaluate.Compact{Revision: rev})
-	require.NoError(t, n.CompactWait(t.Context(), rev))
+	n.compact(rev)
 	require.Equal(t, before, hash(rev))
 	_, err := n.HashKV(t.Context(), rev-1)
 	require.ErrorIs(t, err, mvcc.ErrCompacted)

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -261,8 +260,7 @@ func TestSinceWithinASecond(t *testing.T) {
 			}
 			last = n.put("/registry/pods/a", value)
 		}
-		n.do(&evaluate.Compact{Revision: last})
-		require.NoError(t, n.CompactWait(t.Context(), last))
+		n.compact(last)
 		return last
 	}
 	begin := storm(10)
@@ -346,26 +344,16 @@ func TestSinceWithoutRetention(t *testing.T) {
 	}
 }
 
-// shifted is a clock that is ahead of the real one.
-type shifted struct {
-	clock.Real
-	by atomic.Int64
-}
-
-func (c *shifted) Now() time.Time { return c.Real.Now().Add(time.Duration(c.by.Load())) }
-
-func (c *shifted) Since(t time.Time) time.Duration { return c.Now().Sub(t) }
-
 // A read at a time before the oldest timestamp must be reported as incomplete.
 func TestTimeBeforeTheTimestamps(t *testing.T) {
-	now := new(shifted)
+	now := new(jumpingClock)
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })
 	n := c.nodes[0]
 	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
 	first := n.put("/registry/idle/a", "")
 	began := now.Now()
 	for range 48 {
-		now.by.Add(int64(time.Hour))
+		now.ahead.Add(int64(time.Hour))
 		n.put("/registry/pods/a/b", "")
 	}
 	n.compact(first)

@@ -2,7 +2,6 @@ package member_test
 
 import (
 	"errors"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -57,9 +56,7 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		c := newCluster(t, size, nil)
 		complete, lagging, emptied := c.nodes[:size/2], c.nodes[size/2], c.nodes[size/2+1:]
-		c.eventually(func() bool {
-			return !slices.ContainsFunc(lagging.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-		}, "a member is not known to have served")
+		lagging.awaitPublished()
 		lagging.close()
 		complete[0].do(&evaluate.Put{Key: []byte("k")})
 		first := emptied[0].id()

@@ -236,9 +236,7 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	// have no client URLs yet. checkNotMeantToJoin would conclude that this member has never served clients, and
 	// would keep the stranger from starting.
 	for _, n := range c.nodes {
-		c.eventually(func() bool {
-			return !slices.ContainsFunc(n.Members(), func(i member.Info) bool { return len(i.ClientURLs) == 0 })
-		}, "a member's client URLs stay unknown")
+		n.awaitPublished()
 	}
 	stranger.close()
 	onHost := c.configure
