@@ -33,8 +33,11 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			name += "-" + cfg.ServiceName
 		}
 		_, records, err := resolver.LookupSRV(ctx, name, "tcp", cfg.SRV)
-		if err != nil {
+		if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
 			failed = append(failed, err)
+		} else if err != nil {
+			// With only some of the members, this member would found another cluster than they do.
+			return Cluster{}, fmt.Errorf("--discovery-srv=%s: %w", cfg.SRV, err)
 		}
 		for _, record := range records {
 			host := net.JoinHostPort(strings.TrimSuffix(record.Target, "."), strconv.Itoa(int(record.Port)))
@@ -46,6 +49,11 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			switch scheme := own[address]; scheme {
 			case "":
 			case service.scheme:
+				if found.Self != "" && found.Self != host {
+					// The second record would become a voter that never starts.
+					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
+						cfg.SRV, found.Self, host)
+				}
 				found.Self = host
 			default:
 				return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member as %s://%s, but --initial-advertise-peer-urls uses %s for that address",

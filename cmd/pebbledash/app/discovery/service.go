@@ -81,12 +81,26 @@ func (s *service) join(ctx context.Context) (string, error) {
 			break
 		}
 		if len(members) == size {
-			return strings.Join(members, ","), nil
+			return strings.Join(members, ","), checkNames(members)
 		}
 		s.cfg.Logger.Info("waiting for the other members to register at the discovery service", "found", len(members), "size", size)
 		err = s.wait(ctx, revision)
 	}
 	return "", err
+}
+
+// checkNames refuses registrations that share a name. They would count as one member with several URLs, so each of
+// these processes would start with the same ID and vote.
+func checkNames(members []string) error {
+	seen := map[string]bool{}
+	for _, m := range members {
+		name, _, _ := strings.Cut(m, "=")
+		if seen[name] {
+			return fmt.Errorf("several members have registered as %q: give each its own --name, and use a new --discovery-token", name)
+		}
+		seen[name] = true
+	}
+	return nil
 }
 
 func (s *service) prefix() string { return registry + s.cfg.Token + "/" }
