@@ -32,7 +32,8 @@
 //  1. An object is visible only when it is complete and durable. So a killed writer or a full disk leaves
 //     the existing objects intact.
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
-//     objects, and it removes manifests first.
+//     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
+//     files are missing.
 //  3. Prune does not start while a Creation holds a lock, because no manifest names that backup's files yet.
 //     If Prune loses its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.

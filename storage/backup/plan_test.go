@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -184,6 +186,35 @@ func TestNewestBehindDamage(t *testing.T) {
 	require.ErrorContains(t, err, "is damaged")
 	_, err = catalog(t, cfg).Newest(backup.LineName("a"))
 	require.NoError(t, err)
+}
+
+// Verify does not call a backup damaged because a read of the repository fails, or the scratch directory is full.
+func TestVerifyCannotCheck(t *testing.T) {
+	failing := func(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
+		return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == kind && strings.Contains(op.Path, part) {
+				return err
+			}
+			return nil
+		}))
+	}
+	mem := engine.NewMem()
+	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, second(10))
+	for _, tc := range []struct {
+		repository, scratch engine.FS
+		want                error
+	}{
+		{failing(mem, errorfs.OpOpen, "r/files/", syscall.EACCES), engine.NewMem(), syscall.EACCES},
+		{failing(mem, errorfs.OpFileRead, "r/files/", syscall.ESTALE), engine.NewMem(), syscall.ESTALE},
+		{mem, failing(engine.NewMem(), errorfs.OpFileWrite, "", syscall.ENOSPC), syscall.ENOSPC},
+	} {
+		cfg := backup.Config{Dir: "r", FS: tc.repository}
+		c, got := catalog(t, cfg), backup.Verified{}
+		scratch := backup.Scratch{FS: tc.scratch, Dir: "s", Progress: func(int64) {}}
+		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) { got = v }))
+		require.Empty(t, got.Damage)
+		require.ErrorIs(t, got.Err, tc.want)
+	}
 }
 
 // TestHoles checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before

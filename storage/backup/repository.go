@@ -200,8 +200,10 @@ func manifestName(id string) string { return path.Join(backupsName, id+manifestS
 // get calls fn with the decrypted content of an object.
 func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) error) error {
 	in, err := r.store.Get(ctx, name)
-	if err != nil {
+	if errors.Is(err, fs.ErrNotExist) {
 		return err
+	} else if err != nil {
+		return unreadableError{err}
 	}
 	defer func() { _ = in.Close() }()
 	stored := &errorRecordingReader{Reader: in}
@@ -213,7 +215,7 @@ func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) er
 	case err == nil:
 		return nil
 	case stored.err != nil:
-		return fmt.Errorf("cannot read %s: %w", r.nameOf(name), stored.err)
+		return unreadableError{fmt.Errorf("cannot read %s: %w", r.nameOf(name), stored.err)}
 	case plain == nil:
 		return damagedError{fmt.Errorf("%s is damaged, or encrypted with another key: %w", r.nameOf(name), err)}
 	}
@@ -241,6 +243,11 @@ type damagedError struct{ error }
 func (e damagedError) Unwrap() error { return e.error }
 
 func isDamage(err error) bool { return errors.As(err, new(damagedError)) }
+
+// unreadableError means that the store failed to deliver an object. The object may be intact.
+type unreadableError struct{ error }
+
+func (e unreadableError) Unwrap() error { return e.error }
 
 func (r *Repository) put(ctx context.Context, name string) (Upload, error) {
 	u, err := r.store.Put(ctx, name)

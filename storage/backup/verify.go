@@ -2,8 +2,10 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -26,6 +28,9 @@ type Verified struct {
 	Reached  int64
 	// Damage describes each problem that was found.
 	Damage []string
+	// Err is set if the check was cut short because the repository could not be read, or the scratch directory was
+	// full. The backup may be intact.
+	Err error
 }
 
 // Check describes one unit of verification: a backup, and the segments that follow it up to the next backup
@@ -92,7 +97,12 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err != nil {
+		switch {
+		case errors.As(err, new(unreadableError)):
+			v.Err = err
+		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+			v.Err = fmt.Errorf("the scratch directory is full (see --scratch-dir): %w", err)
+		case err != nil:
 			v.Damage = append(v.Damage, err.Error())
 		}
 		onResult(v)

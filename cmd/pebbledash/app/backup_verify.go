@@ -36,7 +36,7 @@ func newBackupVerify(environ []string) *cobra.Command {
 	cmd := newSubcommand("verify [ID...]", "Check backups by restoring them into a scratch directory")
 	cmd.Long = `Restores each backup into a scratch directory, and applies the changes that were stored after it.
 If IDs are given, only those backups are verified. The repository is not modified. The exit code
-is 1 if anything is damaged or missing.
+is 1 if anything is damaged, missing, or could not be checked.
 
 It checks all checksums, and checks the restored data as "pebbledash verify" does. A full backup
 must have the hash that the member reported. After the changes are applied, the data must have the
@@ -71,7 +71,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		ids = c.IDs
 	}
 	out := cmd.OutOrStdout()
-	var bad []string
+	var bad, unchecked []string
 	for i, id := range ids {
 		if err := c.Damaged[id]; errors.Is(err, backup.ErrNeedsUpgrade) {
 			return err
@@ -95,9 +95,14 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 			bar.line.erase()
 			if writeVerified(out, v); len(v.Damage) > 0 {
 				bad = append(bad, v.ID)
+			} else if v.Err != nil {
+				unchecked = append(unchecked, v.ID)
 			}
 		})
 	})
+	if err == nil && len(bad) == 0 && len(unchecked) > 0 {
+		err = fmt.Errorf("%d of %d backups could not be checked (see above)", len(unchecked), len(ids))
+	}
 	if err != nil || len(bad) == 0 {
 		return err
 	}
@@ -110,7 +115,10 @@ func writeVerified(out io.Writer, v backup.Verified) {
 	for _, d := range v.Damage {
 		fmt.Fprintf(out, "damaged: backup %s: %s\n", v.ID, d)
 	}
-	if len(v.Damage) > 0 {
+	if v.Err != nil {
+		fmt.Fprintf(out, "not checked: backup %s: %v\n", v.ID, v.Err)
+	}
+	if len(v.Damage) > 0 || v.Err != nil {
 		return
 	}
 	text := fmt.Sprintf("backup %s at revision %d: %d keys, %d versions, %d leases, hash %d", v.ID, v.Revision, v.Rows.Keys, v.Rows.Versions, v.Rows.Leases, v.Hash)
