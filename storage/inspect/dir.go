@@ -1,13 +1,10 @@
 package inspect
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"maps"
-	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -38,6 +35,8 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS engine.FS
+	// HistoryBytes bounds the values that Dir.History holds at once. It defaults to 128 MiB.
+	HistoryBytes int
 }
 
 // Dir is a data directory that is open for inspection. It must be closed.
@@ -54,6 +53,8 @@ type Dir struct {
 	// history is nil if there is none, or if historyErr is set.
 	history    *history.Store
 	historyErr error
+	// historyBytes is Config.HistoryBytes.
+	historyBytes int
 }
 
 // Open opens a data directory. It returns member.ErrLocked if a member runs in it.
@@ -65,7 +66,7 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{path: cfg.Dir, dir: dir, guarded: engine.NewGuard()}
+	d := &Dir{path: cfg.Dir, dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
 	d.id, _ = dir.Identity()
 	if d.routes, err = route.Decode(d.id.Routes); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -78,11 +79,10 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, errors.Join(&Damage{"", fmt.Sprintf("a database cannot be opened: %v", err)}, d.Close())
 	}
-	d.history, d.historyErr = history.OpenReadOnly(history.Config{
-		Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix()),
-	})
-	if errors.Is(d.historyErr, fs.ErrNotExist) {
-		d.historyErr = nil
+	if dir.HasHistory() {
+		d.history, d.historyErr = history.OpenReadOnly(history.Config{
+			Dir: dir.HistoryDir(), FS: cfg.FS, Prefix: route.Prefix(d.routes.EtcdPrefix()),
+		})
 	}
 	return d, nil
 }
@@ -292,32 +292,35 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
-	found := map[mvcc.Revision]*mvcc.Version{}
-	add := func(v *mvcc.Version) error {
-		if found[v.Rev] == nil {
-			c := *v
-			c.Key, c.Value = bytes.Clone(v.Key), bytes.Clone(v.Value)
-			found[v.Rev] = &c
+	// The versions are not stored in order. So each pass reads all of them, and keeps the oldest that fit.
+	for after := (mvcc.Revision{}); ; {
+		w := versionWindow{after: after, limit: d.historyBytes}
+		if err := d.eachVersion(ctx, key, w.add); err != nil {
+			return err
 		}
-		return nil
+		for _, v := range w.sorted() {
+			if err := fn(v); err != nil {
+				return err
+			}
+			after = v.Rev
+		}
+		if !w.isCut {
+			return nil
+		}
 	}
+}
+
+// eachVersion calls fn for every stored version of a key, in no order. A version may be passed twice.
+func (d *Dir) eachVersion(ctx context.Context, key []byte, fn func(*mvcc.Version) error) error {
 	err := d.guard(func() error {
 		space, err := d.space()
 		if err != nil {
 			return err
 		}
-		return space.Store(space.Of(key)).History(ctx, key, add)
+		return space.Store(space.Of(key)).History(ctx, key, fn)
 	})
-	if err == nil && d.history != nil {
-		err = d.history.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, history.Latest, add)
-	}
-	if err != nil {
+	if err != nil || d.history == nil {
 		return err
 	}
-	for _, rev := range slices.SortedFunc(maps.Keys(found), mvcc.Revision.Compare) {
-		if err := fn(found[rev]); err != nil {
-			return err
-		}
-	}
-	return nil
+	return d.history.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, history.Latest, fn)
 }

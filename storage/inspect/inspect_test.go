@@ -3,6 +3,7 @@ package inspect_test
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -17,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -34,15 +37,21 @@ func openMember(t *testing.T, fs engine.FS, dir string) *member.Member {
 // openOlder is like openMember, but simulates an older binary that supports only the given formats.
 func openOlder(t *testing.T, fs engine.FS, dir string, formats group.Formats) *member.Member {
 	t.Helper()
-	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
-	require.NoError(t, err)
-	m, err := member.Open(t.Context(), member.Config{
-		Dir: dir, FS: fs, Name: "a", InitialCluster: "a=http://127.0.0.1:2380", ClientURLs: []string{"http://127.0.0.1:2379"},
-		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Formats: formats,
-	})
+	m, err := member.Open(t.Context(), memberConfig(t, fs, dir, formats))
 	require.NoError(t, err)
 	<-m.Ready()
 	return m
+}
+
+func memberConfig(t *testing.T, fs engine.FS, dir string, formats group.Formats) member.Config {
+	t.Helper()
+	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+	require.NoError(t, err)
+	return member.Config{
+		Dir: dir, FS: fs, Name: "a", InitialCluster: "a=http://127.0.0.1:2380", ClientURLs: []string{"http://127.0.0.1:2379"},
+		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Formats: formats,
+		History: &member.HistoryConfig{Limits: history.Limits{Retention: time.Hour, MaxBytes: 1 << 30}, Prefix: "/registry"},
+	}
 }
 
 // fill writes revisions 2 to 9 to all groups except events, and compacts at 4.
@@ -146,14 +155,71 @@ func TestKeys(t *testing.T) {
 }
 
 func TestHistory(t *testing.T) {
-	d := look(t, filledFS(t, 0), "data")
-	var out []string
-	require.NoError(t, d.History(t.Context(), []byte("core"), func(v *mvcc.Version) error {
-		out = append(out, fmt.Sprintf("%d %d %d %q %t", v.Rev.Main, v.Head.Create, v.Head.Version, v.Value, v.Tombstone))
-		return nil
-	}))
-	require.Equal(t, []string{`5 5 1 "c1" false`, `6 5 2 "c2" false`, `7 0 0 "" true`, `8 8 1 "c3" false`}, out)
-	require.NoError(t, d.History(t.Context(), []byte("cor"), func(*mvcc.Version) error { return os.ErrClosed }))
+	for _, limit := range []int{0, 1, 4, 5} { // A low limit takes several passes.
+		d, err := inspect.Open(inspect.Config{Dir: "data", FS: filledFS(t, 0), HistoryBytes: limit})
+		require.NoError(t, err)
+		versions := func(key string) (out []string) {
+			require.NoError(t, d.History(t.Context(), []byte(key), func(v *mvcc.Version) error {
+				out = append(out, fmt.Sprintf("%d %d %d %q %t", v.Rev.Main, v.Head.Create, v.Head.Version, v.Value, v.Tombstone))
+				return nil
+			}))
+			return out
+		}
+		require.Equal(t, []string{`5 5 1 "c1" false`, `6 5 2 "c2" false`, `7 0 0 "" true`, `8 8 1 "c3" false`}, versions("core"))
+		require.Equal(t, []string{`2 2 1 "p1" false`, `3 2 2 "p2" false`, `9 2 3 "p3" false`}, versions("/registry/pods/p"), "revision 2 is compacted")
+		require.Empty(t, versions("cor"))
+		require.NoError(t, d.Close())
+	}
+}
+
+// A history that has lost a table is damaged. An empty mount point is no history.
+func TestLostHistory(t *testing.T) {
+	fs := filledFS(t, 0)
+	remove := func(suffix string) (damage []string, found bool) {
+		names, err := fs.List("data/history")
+		require.NoError(t, err)
+		for _, name := range names {
+			if strings.HasSuffix(name, suffix) {
+				require.NoError(t, fs.RemoveAll("data/history/"+name))
+			}
+		}
+		d, err := inspect.Open(inspect.Config{Dir: "data", FS: fs})
+		require.NoError(t, err)
+		_, found, err = d.VerifyHistory(t.Context(), func(d string) { damage = append(damage, d) })
+		require.NoError(t, errors.Join(err, d.Close()))
+		return damage, found
+	}
+	damage, _ := remove(".sst")
+	require.NotEmpty(t, damage)
+	damage, found := remove("")
+	require.Empty(t, damage)
+	require.False(t, found)
+}
+
+// Verify refuses a directory that the member refuses, because its volumes were emptied.
+func TestEmptied(t *testing.T) {
+	fs := filledFS(t, 0)
+	for _, dir := range []string{"data/state", "data/raft"} {
+		require.NoError(t, errors.Join(fs.RemoveAll(dir), fs.MkdirAll(dir, 0o700)))
+	}
+	_, err := member.Open(t.Context(), memberConfig(t, fs, "data", 0))
+	require.ErrorContains(t, err, "has run before")
+	damage, _ := verify(t, look(t, fs, "data"))
+	require.Len(t, damage, 1)
+	require.Contains(t, damage[0], "has run before")
+}
+
+// A partly applied entry is no damage.
+func TestUnfinished(t *testing.T) {
+	fs := filledFS(t, 0)
+	db, err := engine.Open(engine.Config{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})
+	require.NoError(t, err)
+	require.NoError(t, db.Set(metaKey(byte(mvcc.CoreGroup), "unfinished"), binary.BigEndian.AppendUint64(nil, 10), engine.NoSync))
+	require.NoError(t, errors.Join(db.Flush(), db.Close()))
+	damage, groups := verify(t, look(t, fs, "data"))
+	require.Empty(t, damage)
+	require.True(t, groups[0].Unfinished)
+	require.False(t, groups[1].Unfinished)
 }
 
 // Entries that a crash left unapplied are reported.

@@ -29,6 +29,8 @@ type Verified struct {
 	Rows mvcc.Rows
 	// Damaged is the number of problems reported for the group.
 	Damaged int
+	// Unfinished is set if the rows could not be checked. See mvcc.ErrUnfinished.
+	Unfinished bool
 }
 
 // Verify checks all logs and the state. It passes each problem to report, and each group's result to onGroup. It
@@ -55,7 +57,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if err != nil {
+		if v.Unfinished = errors.Is(err, mvcc.ErrUnfinished); err != nil && !v.Unfinished {
 			reportf("%v", err)
 		}
 		onGroup(v)
@@ -103,6 +105,10 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, repor
 		reportf("%v", infoErr)
 	} else if err := verifyLog(store, &info, reportf); err != nil {
 		return err
+	} else if g.ID == mvcc.CoreGroup {
+		if err := d.dir.CheckNotLost(store.Applied(), info.Begun); err != nil {
+			reportf("%v", err)
+		}
 	}
 	owns := func(key []byte) bool { return d.routes.Of(key) == g.ID }
 	v.Rows, err = store.Verify(ctx, owns, func(damage string) { reportf("%s", damage) })

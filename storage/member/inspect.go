@@ -51,6 +51,12 @@ func (d *DataDir) loadExistingVersion() error {
 	return err
 }
 
+// HasHistory reports whether the history's directory may hold files. An empty mount point holds none.
+func (d *DataDir) HasHistory() bool {
+	names, err := d.listContents(historyName)
+	return err != nil || len(names) > 0
+}
+
 // StoredMembers returns the members in core's state, and the IDs of removed ones.
 func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
 	var bad error

@@ -104,7 +104,7 @@ func (m *Member) openReplicas() error {
 		}
 		if g.ID != mvcc.CoreGroup {
 			rows = nil
-		} else if err := m.backend.dir.checkNotEmptied(r); err != nil {
+		} else if err := m.backend.dir.CheckNotLost(r.store.Applied(), r.log.Bootstrapped()); err != nil {
 			return err
 		} else if err := m.backend.loadOrigin(r); err != nil {
 			return err

@@ -73,39 +73,41 @@ func (d *DataDir) writeOrigin(o origin) error {
 	return nil
 }
 
-// loadOrigin reads the ORIGIN file into be.origin.
-// REQUIRES: this process has not yet bootstrapped core.
-func (be *backend) loadOrigin(core *replica) error {
-	content, err := be.dir.readFile(originName)
+// readOrigin reads ORIGIN. found is false if the file does not exist.
+func (d *DataDir) readOrigin() (o origin, found bool, err error) {
+	content, err := d.readFile(originName)
 	if errors.Is(err, fs.ErrNotExist) {
-		if core.log.Bootstrapped() || be.id.Joined {
-			return nil
-		}
-		// This member has never run, so core still has its initial state. ORIGIN is missing because an older release
-		// restored the member.
-		be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
-		return be.dir.writeOrigin(be.origin)
+		return o, false, nil
 	}
 	if err == nil {
-		err = json.Unmarshal(content, &be.origin)
+		err = json.Unmarshal(content, &o)
 	}
 	if err != nil {
-		return fmt.Errorf("member: cannot read %s (you can copy it from any other member): %w", be.dir.path(originName), err)
+		return o, true, fmt.Errorf("member: cannot read %s (you can copy it from any other member): %w", d.path(originName), err)
 	}
-	return nil
+	return o, true, nil
+}
+
+// loadOrigin sets be.origin.
+// REQUIRES: this process has not yet bootstrapped core.
+func (be *backend) loadOrigin(core *replica) (err error) {
+	var found bool
+	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
+		return err
+	}
+	// This member has never run, so core still has its initial state. ORIGIN is missing because an older release
+	// restored the member.
+	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
+	return be.dir.writeOrigin(be.origin)
 }
 
 // checkRestored refuses to start a member that was restored a second time while its cluster kept running. Such a member
 // has forgotten its votes and the writes that it acknowledged. This happens if a volume is lost and an init container
-// repeats the restore. It also refuses a member whose restored state is gone before its first start.
+// repeats the restore.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
 		return nil
-	}
-	if max(core.store.Applied().Revision, mvcc.FirstRevision) < be.origin.Revision {
-		return fmt.Errorf("%s was restored from %s, but %s does not hold that data: check that all volumes are mounted, "+
-			"or restore again", be.cfg.Dir, be.origin, be.dir.StateDir())
 	}
 	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
 	ctx, cancel := context.WithTimeout(be.stopCtx, checkNewTimeout)

@@ -27,10 +27,24 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// checkNotEmptied refuses to start a member that has run before, but has neither a log nor a state. Such a member has
+// CheckNotLost returns an error if the directory has lost data that it is known to have held. applied and hasLog
+// describe core's state and log.
+func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
+	if err := d.checkNotEmptied(applied, hasLog); err != nil {
+		return err
+	}
+	o, _, err := d.readOrigin()
+	if id, _ := d.Identity(); err != nil || hasLog || id.Joined || max(applied.Revision, mvcc.FirstRevision) >= o.Revision {
+		return err
+	}
+	return fmt.Errorf("%s was restored from %s, but %s does not hold that data: check that all volumes are mounted, "+
+		"or restore again", d.dir, o, d.StateDir())
+}
+
+// checkNotEmptied refuses a member that has run before, but has neither a log nor a state. Such a member has
 // forgotten its votes and the writes that it acknowledged.
-func (d *DataDir) checkNotEmptied(core *replica) error {
-	if a := core.store.Applied(); core.log.Bootstrapped() || a.Index > 0 || a.Revision > mvcc.FirstRevision {
+func (d *DataDir) checkNotEmptied(applied mvcc.Applied, hasLog bool) error {
+	if hasLog || applied.Index > 0 || applied.Revision > mvcc.FirstRevision {
 		return nil
 	}
 	switch _, err := d.readFile(startedName); {

@@ -58,9 +58,9 @@ type version struct {
 	tombstone bool
 }
 
-// errUnfinished means that the member stopped while it was applying a large change. It finishes the change at
+// ErrUnfinished means that the member stopped while it was applying a large change. It finishes the change at
 // its next start.
-var errUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
+var ErrUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
 
 // Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
 // returns an error only if something cannot be read.
@@ -69,7 +69,7 @@ var errUnfinished = errors.New("mvcc: the member stopped while applying a large 
 // little memory.
 func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
-		return Rows{}, errUnfinished
+		return Rows{}, ErrUnfinished
 	}
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
 	if core, err := Open(s.db, CoreGroup); err == nil { // Ignore damage in core: verifying core's store reports it.

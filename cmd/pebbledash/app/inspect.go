@@ -80,7 +80,9 @@ func ignoreBrokenPipe(err error) error {
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	groups, err := dir.Groups()
 	if err != nil {
-		return nil //nolint:nilerr // Show the state even if the log is damaged. "verify" reports the damage.
+		// Show the state even if the log is damaged.
+		_, err = fmt.Fprintf(w, "note: the newest writes may be missing; run \"pebbledash verify\": %v\n", err)
+		return err
 	}
 	var behind []string
 	for _, g := range groups {

@@ -15,8 +15,11 @@ import (
 func newGroups() *cobra.Command {
 	return newDataDirCommand("groups", "Show which member a data directory belongs to, and the state of its raft groups",
 		[]string{"DATA_DIR"}, []string{formatTable, formatJSON},
-		func(_ *cobra.Command, dir *inspect.Dir, out io.Writer, format string, _ []string) error {
+		func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, _ []string) error {
 			r, err := newGroupsReport(dir)
+			if err == nil {
+				err = noteUnapplied(cmd.ErrOrStderr(), dir)
+			}
 			if err != nil {
 				return err
 			}

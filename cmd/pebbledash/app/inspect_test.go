@@ -143,6 +143,20 @@ func TestInspectDamage(t *testing.T) {
 	require.Contains(t, stderr, "pebbledash snapshot restore")
 }
 
+// dump shows the state of a member whose log is damaged, and warns that writes may be missing.
+func TestDumpWithDamagedLog(t *testing.T) {
+	dir := inspected(t)
+	logs, err := filepath.Glob(filepath.Join(dir, "raft", "*"))
+	require.NoError(t, err)
+	content, err := os.ReadFile(logs[0])
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(logs[0], bytes.Replace(content, []byte("held"), []byte("lost"), 1), 0o600))
+	code, stdout, stderr := runMain(t, nil, "dump", dir, "--prefix=/registry/leases/")
+	require.Zero(t, code, stderr)
+	require.Contains(t, stdout, "held")
+	require.Contains(t, stderr, "the newest writes may be missing")
+}
+
 // closedPipe is a pipe whose read end is closed.
 type closedPipe struct{}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/storage/inspect"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // maxDamage is the maximum number of faults that are printed for one group.
@@ -23,12 +24,12 @@ func newVerify() *cobra.Command {
 	cmd.Long = `Reads the whole data directory of a stopped member, including the history, and changes nothing.
 It verifies the checksums of all tables. It also checks that the key versions, the revision index,
 the leases, the counters, the raft logs and the applied state are consistent with each other.
-The exit code is 1 if anything is damaged.`
+The exit code is 1 if anything is damaged, or could not be checked.`
 	return cmd
 }
 
 func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) error {
-	damaged := 0
+	damaged, unfinished := 0, false
 	of := map[string]int{}
 	var failed error
 	line := func(format string, args ...any) {
@@ -53,6 +54,8 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		state := "ok"
 		if v.Damaged > 0 {
 			state = "damaged"
+		} else if v.Unfinished {
+			state, unfinished = "not checked", true
 		}
 		line("group %s: %d keys, %d versions, %d bytes at revision %d; log entries %d to %d (%d not applied); status: %s",
 			v.Name, v.Rows.Keys, v.Rows.Versions, v.Rows.Bytes, v.Revision, v.First, v.Last, v.Unapplied(), state)
@@ -62,6 +65,9 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 	}
 	if damaged > 0 {
 		return fmt.Errorf("data directory %s is damaged (see above): %s", path, inspect.Advice())
+	}
+	if unfinished {
+		return fmt.Errorf("no damage was found, but some groups could not be checked: %w", mvcc.ErrUnfinished)
 	}
 	history, err := verifyHistory(ctx, dir, line)
 	if err != nil {

@@ -1,0 +1,51 @@
+package inspect
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// versionWindow collects the oldest versions after a revision, in bounded memory.
+type versionWindow struct {
+	after mvcc.Revision
+	// limit bounds size, unless the window has only one version.
+	limit int
+
+	versions []*mvcc.Version
+	// size is the total size of the values in versions.
+	size int
+	// isCut is set once the window has dropped its newer half. It then ends before the revision end.
+	isCut bool
+	end   mvcc.Revision
+}
+
+// add copies v if it belongs to the window.
+func (w *versionWindow) add(v *mvcc.Version) error {
+	if v.Rev.Compare(w.after) <= 0 || w.isCut && v.Rev.Compare(w.end) >= 0 {
+		return nil
+	}
+	c := *v
+	c.Key, c.Value = bytes.Clone(v.Key), bytes.Clone(v.Value)
+	w.versions = append(w.versions, &c)
+	if w.size += len(c.Value); w.size <= w.limit {
+		return nil
+	}
+	w.size = 0
+	for i, v := range w.sorted() {
+		if i > 0 && w.size+len(v.Value) > w.limit/2 {
+			w.isCut, w.end, w.versions = true, v.Rev, slices.Delete(w.versions, i, len(w.versions))
+			break
+		}
+		w.size += len(v.Value)
+	}
+	return nil
+}
+
+// sorted sorts the versions, drops duplicates, and returns the rest.
+func (w *versionWindow) sorted() []*mvcc.Version {
+	slices.SortFunc(w.versions, func(a, b *mvcc.Version) int { return a.Rev.Compare(b.Rev) })
+	w.versions = slices.CompactFunc(w.versions, func(a, b *mvcc.Version) bool { return a.Rev == b.Rev })
+	return w.versions
+}
