@@ -39,6 +39,9 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 		// resource only if the history has none of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
+			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
+				all = prefixTarget(string(own)) // The user gave a key, whose spelling must be kept.
+			}
 			all.resource = t.resource
 			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
 				return err
