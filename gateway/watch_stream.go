@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -235,6 +236,10 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		if err := ws.handle(r); err != nil {
 			return err
 		}
+		if r.GetProgressRequest() != nil {
+			ws.wake() // Try to answer it first. A later request could share its answer, or cause it to be dropped.
+			break
+		}
 	}
 	select {
 	case err := <-ws.recvErr:
@@ -392,18 +397,42 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
+// maxMergedBytes bounds a response with several revisions, so that it stays below the 4 MiB that gRPC's clients accept
+// by default. The hub's own bound is not enough, because the hub does not know the sizes of previous values.
+const maxMergedBytes = 3 << 20
+
+// sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.
 func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
-	m.id, m.fragment = w.id, false
-	ws.server.headers.fill(&m.header, d.Revision)
-	for _, e := range d.Events {
+	size := 0
+	// The events of the current revision begin at m.events[begin], after sizeBefore bytes.
+	begin, sizeBefore := 0, 0
+	for i, e := range d.Events {
+		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
+			begin, sizeBefore = len(m.events), size
+		}
 		ev, err := ws.encodeEvent(w, e)
 		if err != nil {
 			return err
 		}
 		m.events = append(m.events, ev)
+		if size += len(ev); size > maxMergedBytes && begin > 0 {
+			current := slices.Clone(m.events[begin:])
+			m.events = slices.Delete(m.events, begin, len(m.events))
+			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
+				return err
+			}
+			m.events, size, begin = append(m.events, current...), size-sizeBefore, 0
+		}
 	}
-	var err error
+	return ws.flushEvents(w, d.Revision)
+}
+
+// flushEvents sends the events in ws.message, with the given revision in the header.
+func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
+	m := &ws.message
+	m.id, m.fragment = w.id, false
+	ws.server.headers.fill(&m.header, revision)
 	if w.fragment {
 		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
 	} else {

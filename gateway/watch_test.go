@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -335,6 +337,47 @@ func TestWatchCompacted(t *testing.T) {
 	w.cancel(2)
 	w.create(r)
 	w.expect("#2@4 canceled", "#2@4 created")
+}
+
+// Deletes look small until their previous values are added. Their responses must still fit gRPC's default limit.
+func TestWatchWithLargePreviousValues(t *testing.T) {
+	w := serveWatch(t, Config{}, watchcache.Config{})
+	const revisions = 10
+	value := strings.Repeat("v", 400<<10)
+	for i := range revisions {
+		w.store.write(fmt.Sprintf("a%d=%s", i, value), fmt.Sprintf("b%d=%s", i, value))
+	}
+	r := on("a", "c")
+	r.StartRevision, r.PrevKv = w.store.Revision()+1, true
+	for i := range revisions {
+		w.store.write(fmt.Sprintf("-a%d", i), fmt.Sprintf("-b%d", i))
+	}
+	w.create(r)
+	w.expect("#0@21 created")
+	for next := r.StartRevision; next <= w.store.Revision(); {
+		resp, err := w.stream.Recv()
+		require.NoError(t, err)
+		require.Less(t, proto.Size(resp), 4<<20)
+		for pair := range slices.Chunk(resp.Events, 2) {
+			require.Len(t, pair, 2, "a revision was split")
+			require.Equal(t, []int64{next, next}, []int64{pair[0].Kv.ModRevision, pair[1].Kv.ModRevision})
+			next++
+		}
+		require.Equal(t, next-1, resp.Header.Revision)
+	}
+}
+
+// On an idle stream each progress request is answered, whatever request follows it.
+func TestPipelinedProgressRequests(t *testing.T) {
+	w := serveWatch(t, Config{}, watchcache.Config{})
+	for id := range int64(20) {
+		w.create(on("a", ""))
+		w.expect(fmt.Sprintf("#%d@1 created", id))
+		w.requestProgress()
+		w.requestProgress()
+		w.cancel(id)
+		w.expect("#-1@1", "#-1@1", fmt.Sprintf("#%d@1 canceled", id))
+	}
 }
 
 func TestWatchFragments(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -46,6 +47,20 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 		}
 	}
 	return s.finishStep(w), 0, nil
+}
+
+// lostPrevious returns the compacted revision if w needs a previous value for an event of the chunk below that
+// revision. Otherwise it returns 0. Such a watch must end, as a lagging watch does in etcd. It would otherwise receive
+// any number of events without their previous values.
+func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
+	if !w.previous {
+		return 0
+	}
+	compacted = s.hub.source.Compacted()
+	if slices.ContainsFunc(s.events, func(e *Event) bool { return e.revision < compacted && !e.creates() }) {
+		return compacted
+	}
+	return 0
 }
 
 // handleReadError handles a failed read for w. If w's next revision has been compacted, handleReadError

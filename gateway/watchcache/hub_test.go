@@ -539,6 +539,25 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"a@5: 5:a=5"}, r.drain(s))
 }
 
+// A lagging watch that needs previous values ends once a compaction has removed them, even if the window has its events.
+func TestPreviousIsCompacted(t *testing.T) {
+	r := newRig(t, Config{MaxPendingEvents: 1})
+	r.put("a=2")
+	s := r.hub.NewStream()
+	_, _, err := s.Add(Watch{Key: []byte("a"), Previous: true, Owner: "p"})
+	require.NoError(t, err)
+	r.put("a=3")
+	r.pass()
+	require.Equal(t, []string{"p@3: 3:a=3(2)"}, r.drain(s))
+	r.put("a=4", "a=5", "a=6")
+	r.pass()
+	r.store.compacted.Store(6)
+	require.Equal(t, []string{"p: compacted 6"}, r.drain(s))
+	require.Positive(t, r.hub.caughtUpWindow.Load())
+	require.Zero(t, r.hub.watchers.Load())
+	require.Zero(t, r.hub.behind.Load())
+}
+
 func TestPrevious(t *testing.T) {
 	r := newRig(t, Config{})
 	r.put("a=2 b=2")

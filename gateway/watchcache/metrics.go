@@ -120,6 +120,9 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
+// maxLabelBytes is longer than the group and the plural of any Kubernetes resource.
+const maxLabelBytes = 320
+
 // resourcesToReport returns the resources that get metrics: first the built-in resources, then the custom
 // resources. Both parts are in the order of first use.
 func (m *resourceMetrics) resourcesToReport() []*resource {
@@ -127,11 +130,11 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Skip unused resources. Also skip a name that would be an invalid or duplicate label value, which is
+	// Skip unused resources. Also skip a name that would be a long, invalid or duplicate label value, which is
 	// possible because the names come from arbitrary keys.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
-		if r.activity() == 0 || named[r.name] || !utf8.ValidString(r.name) {
+		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
 			return true
 		}
 		named[r.name] = true

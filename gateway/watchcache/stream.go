@@ -329,6 +329,11 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 			if d.Revision, d.Compacted, err = s.catchUp(ctx, w); err != nil {
 				return Idle, err
 			}
+			if compacted := s.lostPrevious(w); compacted != 0 {
+				s.dropEvents()
+				s.Remove(w)
+				d.Revision, d.Compacted = 0, compacted
+			}
 		}
 		if len(s.events) > 0 || d.Compacted != 0 {
 			d.Watcher, d.Events = w, s.events

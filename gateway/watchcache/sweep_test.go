@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -32,6 +33,8 @@ func TestMetricsOfManyResources(t *testing.T) {
 	reg := prometheus.NewPedanticRegistry()
 	r := newRig(t, Config{Registerer: reg, Resources: route.Prefix("/registry")})
 	r.put("/registry/\xff/a=1", "/registry/nodes/a=1", "/registry/minions/a=1")
+	long := strings.Repeat("a", maxLabelBytes+1)
+	r.put("/registry/" + long + "/a=1")
 	for i := range 2 * maxReported {
 		r.put(fmt.Sprintf("/registry/example.com/r%d/a=1", i))
 	}
@@ -39,6 +42,7 @@ func TestMetricsOfManyResources(t *testing.T) {
 	first := scrape(t, reg)
 	require.Len(t, first, maxReported)
 	require.Contains(t, first, "pods")
+	require.NotContains(t, first, long)
 	r.put("/registry/a.example.com/late/a=1")
 	require.Equal(t, first, scrape(t, reg))
 
