@@ -133,6 +133,7 @@ func TestWebSocketsAreForAllowedOrigins(t *testing.T) {
 	}
 	require.NoError(t, open("http://example.com:80"))
 	require.NoError(t, open("http://example.com"), "browsers omit the default port")
+	require.NoError(t, open("http://"+addr), "the server's own origin")
 	require.ErrorIs(t, open("http://example.net:80"), websocket.ErrBadHandshake)
 }
 

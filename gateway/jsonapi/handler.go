@@ -1,6 +1,7 @@
 package jsonapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
 	"go.etcd.io/etcd/api/v3/etcdserverpb/gw"
@@ -44,6 +46,8 @@ type Config struct {
 	MaxMessageBytes int
 	// AllowsOrigin reports whether web pages of an origin may open WebSockets.
 	AllowsOrigin func(origin string) bool
+	// StallTimeout is how long a client may take to read one MiB of a long response. It defaults to a minute.
+	StallTimeout time.Duration
 	Logger       *slog.Logger
 }
 
@@ -60,6 +64,7 @@ type Handler struct {
 
 // New returns a Handler. Its WebSockets are closed when lifetime is done.
 func New(lifetime context.Context, cfg Config) *Handler {
+	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, defaultStallTimeout)
 	return &Handler{cfg: cfg, lifetime: lifetime}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/gorilla/websocket"
 
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
@@ -36,13 +37,12 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 		WriteBufferSize: webSocketBuffer,
 		// Check --cors here, because a browser sends no preflight for a WebSocket. (etcd allows all origins.)
 		CheckOrigin: func(r *http.Request) bool {
-			origin := r.Header.Get("Origin")
-			return origin == "" || h.cfg.AllowsOrigin(origin)
+			return !httpaccess.HasForeignOrigin(r) || h.cfg.AllowsOrigin(r.Header.Get("Origin"))
 		},
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !websocket.IsWebSocketUpgrade(r) {
-			next.ServeHTTP(w, r)
+			next.ServeHTTP(stallWriter{w, h.cfg.StallTimeout}, r)
 			return
 		}
 		var header http.Header
@@ -56,16 +56,16 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 		}
 		defer conn.Close()
 		conn.SetReadLimit(limit)
-		serveWebSocket(h.lifetime, conn, r, next)
+		h.serveWebSocket(conn, r, next)
 	})
 }
 
-func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Request, next http.Handler) {
+func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next http.Handler) {
 	// Close the WebSocket ourselves when the server stops, because the HTTP server does not close hijacked
 	// connections.
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	stop := context.AfterFunc(lifetime, func() {
+	stop := context.AfterFunc(h.lifetime, func() {
 		cancel()
 		_ = conn.NetConn().SetDeadline(clock.Real{}.Now().Add(webSocketGrace))
 	})
@@ -93,9 +93,9 @@ func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Requ
 		return
 	}
 	request.RemoteAddr, request.TLS = r.RemoteAddr, r.TLS
-	for _, h := range []string{"Origin", "Referer"} {
-		if v := r.Header.Get(h); v != "" {
-			request.Header.Set(h, v)
+	for _, name := range []string{"Origin", "Referer", "Authorization"} {
+		if v := r.Header.Get(name); v != "" {
+			request.Header.Set(name, v)
 		}
 	}
 	if _, token, ok := strings.Cut(r.Header.Get(webSocketProtocol), webSocketBearer+","); ok {
@@ -104,7 +104,7 @@ func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Requ
 	if c, err := r.Cookie(webSocketCookie); err == nil {
 		request.Header.Set("Authorization", "Bearer "+c.Value)
 	}
-	answer := &webSocketWriter{conn: conn, header: http.Header{}}
+	answer := &webSocketWriter{conn: conn, header: http.Header{}, timeout: h.cfg.StallTimeout}
 	next.ServeHTTP(answer, request)
 	if answer.end() == nil {
 		_ = conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""))
@@ -115,6 +115,8 @@ func serveWebSocket(lifetime context.Context, conn *websocket.Conn, r *http.Requ
 type webSocketWriter struct {
 	conn   *websocket.Conn
 	header http.Header
+	// timeout is Config.StallTimeout.
+	timeout time.Duration
 	// line buffers an incomplete line.
 	line []byte
 }
@@ -147,9 +149,18 @@ func (w *webSocketWriter) send() error {
 	if len(w.line) == 0 {
 		return nil
 	}
-	err := w.conn.WriteMessage(websocket.TextMessage, w.line)
-	if w.line = w.line[:0]; cap(w.line) > 1<<20 {
-		w.line = nil
+	line := w.line
+	if len(line) <= pieceBytes {
+		w.line = line[:0]
+		return w.conn.WriteMessage(websocket.TextMessage, line)
 	}
-	return err
+	w.line = nil
+	message, err := w.conn.NextWriter(websocket.TextMessage)
+	if err != nil {
+		return err
+	}
+	if _, err := writeLong(message, line, w.timeout, w.conn.SetWriteDeadline); err != nil {
+		return err
+	}
+	return message.Close()
 }

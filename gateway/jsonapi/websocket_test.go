@@ -44,12 +44,13 @@ func TestWebSocketMessagesAreBounded(t *testing.T) {
 	require.Empty(t, <-got)
 }
 
-// Browsers send their token in a cookie or in the Sec-WebSocket-Protocol header.
+// Browsers send their token in a cookie or in the Sec-WebSocket-Protocol header. Other clients may use Authorization.
 func TestWebSocketTokens(t *testing.T) {
 	for _, header := range []http.Header{
 		{"Sec-Websocket-Protocol": {"Bearer, secret"}},
 		{"Sec-Websocket-Protocol": {"Bearer,secret"}},
 		{"Cookie": {"token=secret"}},
+		{"Authorization": {"Bearer secret"}},
 	} {
 		got := make(chan string, 1)
 		conn := open(t, header, func(_ http.ResponseWriter, r *http.Request) {

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/pprof"
 	"os"
+	"runtime"
 
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -24,11 +25,17 @@ type Etcd struct {
 	Profiling bool
 }
 
+// mutexProfileFraction makes the mutex profile sample one in five contentions, as etcd's does.
+const mutexProfileFraction = 5
+
 func (e Etcd) install(m *Mux) {
 	m.Handle("/version", GetOnly(e.serveVersion))
 	m.Handle("/metrics", e.Metrics)
 	m.Handle("/debug/vars", GetOnly(e.serveVars))
 	if e.Profiling {
+		if runtime.SetMutexProfileFraction(-1) == 0 {
+			runtime.SetMutexProfileFraction(mutexProfileFraction)
+		}
 		m.Handle("/debug/pprof/", http.HandlerFunc(pprof.Index))
 		m.Handle("/debug/pprof/cmdline", http.HandlerFunc(serveProgramName))
 		m.Handle("/debug/pprof/profile", http.HandlerFunc(pprof.Profile))
@@ -47,13 +54,18 @@ func serveProgramName(w http.ResponseWriter, _ *http.Request) {
 // line, which may contain secrets.
 func (e Etcd) serveVars(w http.ResponseWriter, _ *http.Request) {
 	status := e.Status()
+	state := "StateFollower"
+	if status.Leader == status.MemberID {
+		state = "StateLeader"
+	}
 	raft, err := json.Marshal(struct {
 		ID      string `json:"id"`
 		Term    uint64 `json:"term"`
 		Leader  string `json:"lead"`
+		State   string `json:"raftState"`
 		Commit  uint64 `json:"commit"`
 		Applied uint64 `json:"applied"`
-	}{member.FormatID(status.MemberID), status.Term, member.FormatID(status.Leader), status.Index, status.AppliedIndex})
+	}{member.FormatID(status.MemberID), status.Term, member.FormatID(status.Leader), state, status.Index, status.AppliedIndex})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return

@@ -1,0 +1,46 @@
+package jsonapi
+
+import (
+	"io"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// A long response is in memory as a whole until it is written, and the gRPC server's bounds no longer count it. So a
+// client must take each piece of such a response within Config.StallTimeout. Short responses have no deadline.
+const (
+	pieceBytes          = 1 << 20
+	defaultStallTimeout = time.Minute
+)
+
+// writeLong writes b in pieces, each with its own deadline.
+func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(time.Time) error) (n int, err error) {
+	for piece := range slices.Chunk(b, pieceBytes) {
+		_ = setDeadline(clock.Real{}.Now().Add(timeout)) // The HTTP/2 transport has no deadlines, but its own bounds.
+		k, err := w.Write(piece)
+		if n += k; err != nil {
+			return n, err
+		}
+	}
+	_ = setDeadline(time.Time{})
+	return n, nil
+}
+
+// stallWriter applies writeLong to the long responses of an HTTP request.
+type stallWriter struct {
+	http.ResponseWriter
+	timeout time.Duration
+}
+
+// Unwrap lets http.ResponseController flush the response.
+func (w stallWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w stallWriter) Write(b []byte) (int, error) {
+	if len(b) <= pieceBytes {
+		return w.ResponseWriter.Write(b)
+	}
+	return writeLong(w.ResponseWriter, b, w.timeout, http.NewResponseController(w.ResponseWriter).SetWriteDeadline)
+}
