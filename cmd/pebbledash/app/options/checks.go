@@ -45,7 +45,7 @@ func newCheckOptions() *CheckOptions { return &CheckOptions{CompactHashTime: tim
 
 // AddFlags adds the section's flags to fs.
 func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
-	fs.StringVar(&o.Gates, "feature-gates", o.Gates,
+	fs.Var((*gatesValue)(&o.Gates), "feature-gates",
 		"Feature gates of etcd, as comma-separated name=true or name=false pairs. InitialCorruptCheck: a member "+
 			"compares its data with the other members before it serves requests. CompactHashCheck: the leader "+
 			"compares all members' data after compactions. SetMemberLocalAddr: connections to other members use the "+
@@ -55,6 +55,17 @@ func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 			"mismatch raises the CORRUPT alarm.")
 	fs.DurationVar(&o.CompactHashTime, "compact-hash-check-time", o.CompactHashTime,
 		"How often the leader checks for a new compaction if CompactHashCheck is enabled.")
+}
+
+// gatesValue implements pflag.Value for --feature-gates. As in etcd, a repeated flag adds to the earlier ones.
+type gatesValue string
+
+func (v *gatesValue) String() string { return string(*v) }
+func (v *gatesValue) Type() string   { return "string" }
+
+func (v *gatesValue) Set(s string) error {
+	*v = gatesValue(strings.TrimPrefix(string(*v)+","+s, ","))
+	return nil
 }
 
 // features parses --feature-gates.

@@ -102,8 +102,9 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if err != nil {
 		return []error{fmt.Errorf("--initial-cluster: %w", err)}
 	}
-	if len(initial.Members) > maxMembers {
-		return []error{fmt.Errorf("--initial-cluster names %d members; a cluster can have at most %d, and works best with 3 or 5",
+	// A running cluster may have more members, for example while a learner replaces one of seven.
+	if len(initial.Members) > maxMembers && o.ClusterState != clusterStateExisting {
+		return []error{fmt.Errorf("--initial-cluster names %d members; a new cluster can have at most %d, and works best with 3 or 5",
 			len(initial.Members), maxMembers)}
 	}
 	if _, err := initial.Member(name); err != nil {

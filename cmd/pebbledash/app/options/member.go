@@ -93,4 +93,7 @@ func (o *MemberOptions) applyTo(c *CompletedConfig) {
 	c.ListenPeerURLs = o.ListenPeerURLs.list()
 	c.HeartbeatInterval = time.Duration(o.HeartbeatMS) * time.Millisecond
 	c.ElectionTimeout = time.Duration(o.ElectionMS) * time.Millisecond
+	if !o.ElectionTickAdvance {
+		c.Warnings = append(c.Warnings, "--initial-election-tick-advance=false has no effect: a member without a leader always starts an election early")
+	}
 }

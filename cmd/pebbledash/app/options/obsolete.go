@@ -162,8 +162,7 @@ func (o *ObsoleteOptions) setSuccessor(f obsoleteFlag, value string) error {
 	case f.successor != "":
 		return o.fs.Set(name, value)
 	case f.gate != "":
-		gates := o.fs.Lookup("feature-gates").Value
-		return o.fs.Set("feature-gates", strings.TrimPrefix(gates.String()+","+f.gate+"="+value, ","))
+		return o.fs.Set("feature-gates", f.gate+"="+value)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package options
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strconv"
@@ -96,7 +97,7 @@ func (o *StorageOptions) Validate() []error {
 // retention returns how much history automatic compaction keeps, as a period or as a number of revisions. If both are
 // 0, all history is kept.
 func (o *StorageOptions) retention() (period time.Duration, revisions int64, err error) {
-	if n, err := strconv.ParseInt(o.CompactionRetention, 10, 64); err == nil && n >= 0 {
+	if n, err := strconv.ParseInt(cmp.Or(o.CompactionRetention, "0"), 10, 64); err == nil && n >= 0 {
 		switch {
 		case o.CompactionMode == compactionRevision:
 			return 0, n, nil
@@ -105,7 +106,7 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 		}
 	}
 	d, err := time.ParseDuration(o.CompactionRetention)
-	if err != nil || d < 0 || 0 < d && d < time.Second || o.CompactionMode == compactionRevision {
+	if err != nil || d < 0 || d > 0 && (d < time.Second || o.CompactionMode == compactionRevision) {
 		return 0, 0, fmt.Errorf("--auto-compaction-retention %q is not valid for --auto-compaction-mode=%s: periodic takes a number of hours or a duration of at least 1s, and revision takes a number of revisions",
 			o.CompactionRetention, o.CompactionMode)
 	}
