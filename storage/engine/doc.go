@@ -4,7 +4,7 @@
 // [DB], which has only the methods that they need.
 //
 // The package does not interpret keys: see storage/mvcc and storage/history. The raft logs are
-// plain files (storage/raftlog).
+// plain files (storage/raftlog). An older data directory has them in Pebble until storage/member moves them.
 //
 // A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter
 // are for one goroutine at a time. Pebble calls the functions of Config on its own goroutines and

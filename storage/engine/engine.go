@@ -223,10 +223,10 @@ func listener(cfg Config) *pebble.EventListener {
 			cfg.Logger.Warn("disk is slow", "path", info.Path, "operation", info.OpType.String(), "took", info.Duration)
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
-			cfg.Stalls.begin(cfg.Clock.Now())
+			cfg.Stalls.begin(cfg.Clock)
 			cfg.Logger.Warn("writes are stalled until the database has flushed", "dir", cfg.Dir, "reason", info.Reason)
 		},
-		WriteStallEnd: func() { cfg.Stalls.end(cfg.Clock.Now()) },
+		WriteStallEnd: cfg.Stalls.end,
 		FlushEnd: func(info pebble.FlushInfo) {
 			if info.Err != nil {
 				return

@@ -2,33 +2,58 @@ package engine
 
 import (
 	"strconv"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // Stalls records the write stalls and slow disk operations of a database. See Config.Stalls.
 type Stalls struct {
-	count, nanos, slow atomic.Int64
-	// began is the start of the current stall, in Unix nanoseconds.
-	began atomic.Int64
+	count, slow atomic.Int64
+
+	mu sync.Mutex // guards the fields below
+	// ended is the total duration of the stalls that have ended.
+	ended time.Duration
+	// current returns the duration of the current stall. It is nil if there is none.
+	current func() time.Duration
 }
 
-func (s *Stalls) begin(now time.Time) {
-	if s != nil {
-		s.count.Add(1)
-		s.began.Store(now.UnixNano())
-	}
-}
-
-func (s *Stalls) end(now time.Time) {
+func (s *Stalls) begin(clk clock.Clock) {
 	if s == nil {
 		return
 	}
-	if began := s.began.Swap(0); began != 0 {
-		s.nanos.Add(now.UnixNano() - began)
+	s.count.Add(1)
+	began := clk.Now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current == nil {
+		s.current = func() time.Duration { return clk.Since(began) }
 	}
+}
+
+func (s *Stalls) end() {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current != nil {
+		s.ended, s.current = s.ended+s.current(), nil
+	}
+}
+
+// total returns the duration of all stalls. It includes the current one, which may never end.
+func (s *Stalls) total() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current == nil {
+		return s.ended
+	}
+	return s.ended + s.current()
 }
 
 // SlowDisk counts a slow file operation.
@@ -125,7 +150,7 @@ func NewCollector() *Collector {
 	add(counter, "write_stalls_total", "Number of times that the database stalled writes.",
 		func(_ *Metrics, s *Stalls) float64 { return float64(s.count.Load()) })
 	add(counter, "write_stall_seconds_total", "Total time for which the database stalled writes.",
-		func(_ *Metrics, s *Stalls) float64 { return float64(s.nanos.Load()) / 1e9 })
+		func(_ *Metrics, s *Stalls) float64 { return s.total().Seconds() })
 	add(counter, "slow_disk_operations_total", "Operations on files that took unusually long.",
 		func(_ *Metrics, s *Stalls) float64 { return float64(s.slow.Load()) })
 

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMetrics sends a write stall and a slow disk event to the listener, and checks the resulting metrics.
+// TestMetrics sends two write stalls and a slow disk event to the listener, and checks the resulting metrics.
 func TestMetrics(t *testing.T) {
 	var stalls engine.Stalls
 	c := clock.NewManual(time.Unix(1, 0))
@@ -27,6 +27,8 @@ func TestMetrics(t *testing.T) {
 	c.Advance(1500 * time.Millisecond)
 	listener.WriteStallEnd()
 	listener.WriteStallEnd() // Pebble may report the end of a stall twice.
+	listener.WriteStallBegin(engine.WriteStallBeginInfo{Reason: "this stall does not end"})
+	c.Advance(time.Second)
 	listener.DiskSlow(engine.DiskSlowInfo{})
 
 	reg := prometheus.NewRegistry()
@@ -44,8 +46,8 @@ func TestMetrics(t *testing.T) {
 			tenths[f.GetName()] += int64(10 * (m.GetGauge().GetValue() + m.GetCounter().GetValue()))
 		}
 	}
-	require.EqualValues(t, 10, tenths["pebbledash_engine_write_stalls_total"])
-	require.EqualValues(t, 15, tenths["pebbledash_engine_write_stall_seconds_total"])
+	require.EqualValues(t, 20, tenths["pebbledash_engine_write_stalls_total"])
+	require.EqualValues(t, 25, tenths["pebbledash_engine_write_stall_seconds_total"])
 	require.EqualValues(t, 10, tenths["pebbledash_engine_slow_disk_operations_total"])
 	require.Positive(t, tenths["pebbledash_engine_memtable_bytes"])
 	require.Zero(t, tenths["pebbledash_engine_flushes_total"])
