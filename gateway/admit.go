@@ -159,12 +159,18 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
 	// A linearizable list waits for the quorum before it takes one of the processors that long lists share.
 	// Otherwise, during a loss of quorum, it would hold that processor and block serializable lists.
-	if r, ok := req.(*pb.RangeRequest); ok && !r.Serializable {
+	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
+		return v.AcquireProcessor(ctx)
+	}
+	for isFirst := true; ; isFirst = false {
 		if _, err := s.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
 		}
+		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || s.headers.raft.Leader() != 0 {
+			return err
+		}
+		v.ReleaseProcessor() // The quorum may have been lost during the wait for the processor.
 	}
-	return v.AcquireProcessor(ctx)
 }
 
 // bytesOf returns the total size of the keys and values in r.

@@ -153,9 +153,20 @@ func TestListsHoldSeats(t *testing.T) {
 
 // Without a quorum, serializable lists are answered while linearizable ones wait.
 func TestListsWithoutQuorum(t *testing.T) {
+	t.Run("from the start", func(t *testing.T) { testListsWithoutQuorum(t, false) })
+	t.Run("after the first confirmation", func(t *testing.T) { testListsWithoutQuorum(t, true) })
+}
+
+func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
+	t.Helper()
 	store := newFakeStore()
+	store.leader.Store(0)
 	asked := make(chan struct{}, 100)
+	var confirmed sync.Map // by the request's context
 	store.confirm = func(ctx context.Context) error {
+		if _, again := confirmed.LoadOrStore(ctx, true); confirmsOnce && !again {
+			return nil
+		}
 		asked <- struct{}{}
 		<-ctx.Done()
 		return ctx.Err()

@@ -98,6 +98,13 @@ func (a *alarms) load() {
 	}
 }
 
+// suspects reports whether a CORRUPT alarm names the given member. An alarm for member 0 names all members.
+func (r *alarmSet) suspects(id uint64) bool {
+	return r.corrupt && slices.ContainsFunc(r.list, func(a alarm.Alarm) bool {
+		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)
+	})
+}
+
 // quotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
 	now := a.now.Load()

@@ -23,8 +23,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// The periodic data check raises the CORRUPT alarm if a member's data differs. As in etcd, the alarm blocks reads
-// and writes.
+// The periodic data check raises the CORRUPT alarm if a member's data differs. The alarm blocks writes at all
+// members, and reads at the member that it names.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
@@ -52,17 +52,32 @@ func TestCorrupt(t *testing.T) {
 	require.EqualValues(t, fakeVoter, got[0].MemberID)
 	require.Equal(t, pb.AlarmType_CORRUPT, got[0].Alarm)
 
-	_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")})
+	requireReads := func(want error) {
+		t.Helper()
+		_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("a")})
+		requireRefusal(t, want, err)
+		_, err = kv.Txn(t.Context(), &pb.TxnRequest{})
+		requireRefusal(t, want, err)
+		stream, err := kv.RangeStream(t.Context(), &pb.RangeRequest{Key: []byte("a")})
+		require.NoError(t, err)
+		_, err = stream.Recv()
+		requireRefusal(t, want, err)
+	}
+	requireReads(nil)
+	for _, id := range []uint64{fakeMember, 0} {
+		for action, want := range []error{pb.AlarmRequest_ACTIVATE: rpctypes.ErrGRPCCorrupt, pb.AlarmRequest_DEACTIVATE: nil} {
+			_, err := maintenance.Alarm(t.Context(), &pb.AlarmRequest{
+				Action: pb.AlarmRequest_AlarmAction(action), MemberID: id, Alarm: pb.AlarmType_CORRUPT,
+			})
+			require.NoError(t, err)
+			requireReads(want)
+		}
+	}
+	_, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	_, err = kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
-	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	_, err = kv.Txn(t.Context(), &pb.TxnRequest{})
+	_, err = kv.Txn(t.Context(), kubeTxn("a", 0))
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
 	_, err = pb.NewLeaseClient(cc).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 5})
-	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
-	stream, err := kv.RangeStream(t.Context(), &pb.RangeRequest{Key: []byte("a")})
-	require.NoError(t, err)
-	_, err = stream.Recv()
 	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
 	code, _ = ask(s, http.MethodGet, "/readyz/data_corruption")
 	require.Equal(t, http.StatusServiceUnavailable, code)

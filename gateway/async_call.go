@@ -1,12 +1,14 @@
 package gateway
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
@@ -36,6 +38,8 @@ type asyncCall struct {
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
+	// deadline is when a proposed write times out. It also bounds a retry.
+	deadline time.Time
 	// settled is set when a proposed write finishes or is abandoned. Whichever goroutine sets it first must answer
 	// the call.
 	settled atomic.Bool
@@ -128,6 +132,7 @@ func (c *asyncCall) abandon(err error) {
 		return
 	}
 	c.proposal.GiveUp()
+	c.server.asyncStore.ObserveAbandonedWrite()
 	if errors.Is(err, transport.ErrTimeLimit) {
 		err = rpctypes.ErrGRPCTimeout
 	}
@@ -141,7 +146,6 @@ func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	c.server.asyncStore.ObserveWrite(&c.proposal)
 	return c.server.writeResponse(c.proposal.Op, res, reuse), nil
 }
 
@@ -151,7 +155,15 @@ func (c *asyncCall) handle() (resp any, err error) {
 	if r, ok := c.req.(*pb.RangeRequest); ok {
 		return (&kvServer{Server: c.server}).Range(c.ctx, r)
 	}
-	return c.server.write(c.ctx, c.req)
+	if c.deadline.IsZero() {
+		return c.server.write(c.ctx, c.req)
+	}
+	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
+	defer cancel()
+	if resp, err = c.server.write(ctx, c.req); codeOf(err) == codes.DeadlineExceeded && c.ctx.Err() == nil {
+		err = rpctypes.ErrGRPCTimeout
+	}
+	return resp, err
 }
 
 // finishBlocking runs the handler and answers. It needs a goroutine of its own.

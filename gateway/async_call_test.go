@@ -464,6 +464,24 @@ func TestAsyncCallsEnd(t *testing.T) {
 	require.Len(t, resp.Kvs, 3, "only the keys before, first and z may exist")
 }
 
+// A write that runs a second time keeps its first deadline.
+func TestRetriedWriteKeepsDeadline(t *testing.T) {
+	r := newAsyncRig(t, Config{RequestTimeout: time.Hour})
+	_, err := r.Put(within(t), putOf("k")) // The first call loads the users, so it is not asynchronous.
+	require.NoError(t, err)
+	r.serveHook.Store(new(func(calls []*transport.Call) {
+		b, c := r.server.newBatch(), r.server.newAsyncCall(calls[0], r.server.clock.Now())
+		assert.True(t, c.prepare())
+		c.settled.Store(true) // as if the store had answered group.ErrNotSequencer
+		b.deadline = deadlineIn(time.Millisecond)
+		b.add(c)
+		go c.finishBlocking()
+	}))
+	r.stuck.Store(true)
+	_, err = r.Put(within(t), putOf("k"))
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
+
 // Clients send far more calls than there are seats, and cancel some of them. Then the server stops. Every call must be
 // answered.
 func TestAsyncCallsTakeTurns(t *testing.T) {

@@ -208,6 +208,9 @@ func (s *authServer) RoleDelete(ctx context.Context, r *pb.AuthRoleDeleteRequest
 
 // RoleGrantPermission gives a role a permission.
 func (s *authServer) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGrantPermissionRequest) (*pb.AuthRoleGrantPermissionResponse, error) {
+	if err := checkSize(r, s.cfg.MaxRequestBytes); err != nil {
+		return nil, err
+	}
 	var p *auth.Permission
 	if r.Perm != nil {
 		p = &auth.Permission{Type: auth.PermissionType(r.Perm.PermType), Key: r.Perm.Key, End: r.Perm.RangeEnd}

@@ -87,6 +87,7 @@ func (b *callBatch) add(c *asyncCall) {
 	case c.proposal.Op == nil:
 		b.reads = append(b.reads, c)
 	case b.addWrite(c):
+		c.deadline = b.deadline
 		c.call.OnEnd(c.abandon, b.deadline)
 	default:
 		go c.finishBlocking()
@@ -125,6 +126,7 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 		if c.settled.Swap(true) {
 			continue
 		}
+		l.server.asyncStore.ObserveWrite(p)
 		took := now.Sub(c.began)
 		res, err := p.Outcome()
 		switch {

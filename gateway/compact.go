@@ -2,8 +2,10 @@ package gateway
 
 import (
 	"context"
+	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -17,13 +19,14 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 		return nil, toGRPC(err)
 	}
 	res, err := s.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
-	if err != nil {
-		return nil, err
-	}
-	if r.Physical {
+	// As in etcd, a repeated request also waits, because the client may have timed out on the first.
+	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {
 		if err := s.store.CompactWait(ctx, r.Revision); err != nil {
 			return nil, toGRPC(err)
 		}
+	}
+	if err != nil {
+		return nil, err
 	}
 	return &pb.CompactionResponse{Header: s.header(res.Revision)}, nil
 }

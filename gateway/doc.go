@@ -21,7 +21,7 @@
 //
 // This package implements the methods of the API (range.go, write.go, watch.go, lease.go, auth.go, ...). Each
 // checks its request (validate.go) and its caller (gateway/users), translates the request (translate.go), calls
-// the [Store], and fills the header (header.go). Only errors.go turns errors into etcd's. Three requests show
+// the [Store], and fills the header (header.go). errors.go translates the store's errors. Three requests show
 // how the parts are joined:
 //
 //	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]

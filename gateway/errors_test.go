@@ -32,6 +32,7 @@ var notShown = map[string]string{
 	"member.ErrNoReports":        "only the console asks for reports",
 	"member.ErrLocked":           "only opening the member returns it",
 	"mvcc.ErrUnsettled":          "the member counts again",
+	"mvcc.ErrUnfinished":         "only commands verify a store, without a server",
 	"mvcc.ErrBulkDiffers":        "the member logs it",
 	"mvcc.ErrNoTombstones":       "the member writes them and reads again",
 	"peer.ErrBusy":               "the member looks for the sequencer again",

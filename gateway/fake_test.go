@@ -34,6 +34,8 @@ import (
 type fakeStore struct {
 	// aliveErr is the error that Alive returns.
 	aliveErr error
+	// compactWaitErr is the error that CompactWait returns.
+	compactWaitErr error
 
 	do     func(context.Context, evaluate.Op) (evaluate.Result, error)
 	read   func(context.Context, evaluate.Op, bool) (evaluate.Result, error)
@@ -325,7 +327,7 @@ func (f *fakeStore) LinearizableMembers(context.Context) ([]member.Info, error) 
 	return f.Members(), nil
 }
 
-func (f *fakeStore) CompactWait(context.Context, int64) error { return nil }
+func (f *fakeStore) CompactWait(context.Context, int64) error { return f.compactWaitErr }
 
 // serve serves store on a loopback port until the test ends.
 func serve(tb testing.TB, cfg Config, store Store) (s *Server, addr string) {

@@ -84,7 +84,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 // readVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
 // unchanged.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
-	if s.alarms.now.Load().corrupt {
+	if s.isSuspect() {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	done, err := s.AcquireHistorySlot(ctx)

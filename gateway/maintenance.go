@@ -40,11 +40,11 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		StorageVersion:   s.cfg.StorageVersion,
 		DowngradeInfo:    &pb.DowngradeInfo{},
 	}
-	for _, a := range s.alarms.now.Load().members() {
-		resp.Errors = append(resp.Errors, a.String())
-	}
 	if st.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrorDesc(rpctypes.ErrGRPCNoLeader))
+	}
+	for _, a := range s.alarms.now.Load().members() {
+		resp.Errors = append(resp.Errors, a.String())
 	}
 	return resp, nil
 }

@@ -54,7 +54,7 @@ func (e streamError) Unwrap() error { return e.error }
 // RangeStream is like Range, but sends the answer in chunks. Only the last chunk has the fields Header,
 // More and Count, so the merged chunks equal the answer of Range.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
-	if s.alarms.now.Load().corrupt {
+	if s.isSuspect() {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	if err := checkRangeStream(r); err != nil {

@@ -40,7 +40,7 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 	if s.cfg.Search == nil {
 		return nil, unimplemented("search is not enabled on this server")
 	}
-	if s.alarms.now.Load().corrupt {
+	if s.isSuspect() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
 	found, err := s.cfg.Search(ctx, r, by.Visible)

@@ -161,6 +161,12 @@ func New(cfg Config, store Store) *Server {
 // delayed, because they free space.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
+// IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
+func (s *Server) IsCorrupt() bool { return s.alarms.now.Load().corrupt }
+
+// isSuspect reports whether a CORRUPT alarm names this member. Such a member serves no keys.
+func (s *Server) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
+
 // grpcServer is a *transport.Server or a *grpc.Server.
 type grpcServer interface {
 	grpc.ServiceRegistrar

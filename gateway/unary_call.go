@@ -66,12 +66,12 @@ func (c *unaryCall) recoverPanic(err *error) {
 	}
 }
 
-// checkAvailable refuses the requests that etcd refuses on a learner, or while the CORRUPT alarm is raised.
+// checkAvailable refuses the requests that a learner cannot serve, or that the CORRUPT alarm forbids.
 func (s *Server) checkAvailable(req any) error {
 	if s.headers.raft.IsLearner() && !servedByLearner(req) {
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
-	if s.alarms.now.Load().corrupt && refusedWhenCorrupt(req) {
+	if s.IsCorrupt() && s.refusedWhenCorrupt(req) {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	return nil
@@ -88,11 +88,15 @@ func servedByLearner(req any) bool {
 	return false
 }
 
-// refusedWhenCorrupt reports whether etcd refuses a request while the CORRUPT alarm is raised.
-func refusedWhenCorrupt(req any) bool {
-	switch req.(type) {
-	case *pb.RangeRequest, *pb.PutRequest, *pb.DeleteRangeRequest, *pb.TxnRequest, *pb.CompactionRequest,
-		*pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
+// refusedWhenCorrupt reports whether the CORRUPT alarm forbids a request. As in etcd, it forbids writes. Unlike in
+// etcd, it also forbids reads at the member that it names.
+func (s *Server) refusedWhenCorrupt(req any) bool {
+	switch r := req.(type) {
+	case *pb.RangeRequest:
+		return s.isSuspect()
+	case *pb.TxnRequest:
+		return s.isSuspect() || !isReadOnly(r)
+	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.CompactionRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
 		return true
 	}
 	return false

@@ -22,7 +22,7 @@
 //	leases     node leases and kube-apiserver's leases        1/4 of Config.MaxMutatingInflight
 //	mutating   all other requests that may change keys        3/4 of Config.MaxMutatingInflight
 //	lists      ranges of more than one key                    1/2 of Config.MaxInflight
-//	readonly   reads of one key                               1/2 of Config.MaxInflight
+//	readonly   reads of one key, lease queries, hashes        1/2 of Config.MaxInflight
 //	passwords  logins, and requests that set a password       1/4 of the processors
 //
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are
@@ -52,7 +52,7 @@
 //  1. A gate never has more seats in use than its limit.
 //  2. No request overtakes another that waits at the same gate, unless the fair queues order them that way.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
-//  4. A request that need not wait takes no lock and allocates nothing.
+//  4. A request that need not wait takes no lock and allocates nothing, unless it is its resource's first.
 //
 // All methods of a Limiter may be called concurrently. A Visit belongs to one goroutine at a time.
 package admission

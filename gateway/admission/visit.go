@@ -134,7 +134,7 @@ func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 func (v *Visit) recordWait(began time.Time, why reason) {
 	n := &v.resource.counts[v.class]
 	n.waiting.Add(-1)
-	if waits := v.limiter.waits[v.class]; waits != nil {
+	if waits := v.limiter.waits[v.class]; waits != nil && why == admitted {
 		waits.Observe(v.limiter.clock.Since(began).Seconds())
 	}
 	if why != admitted {

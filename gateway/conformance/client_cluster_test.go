@@ -168,6 +168,12 @@ func TestAlarm(t *testing.T) {
 		{"there are none again", list, "rev=5 alarms=[]"},
 		{"writes go on", put("k", "3"), "rev=6"},
 		{"what is not there can be disarmed", alarm(pb.AlarmRequest_DEACTIVATE, pb.AlarmType_NOSPACE, m.memberID), "rev=6 alarms=[]"},
+		{"CORRUPT is raised for another member", alarm(pb.AlarmRequest_ACTIVATE, pb.AlarmType_CORRUPT, 7), "rev=6 alarms=[CORRUPT of 7]"},
+		{"it stops writes", put("k", "4"), "DataLoss: etcdserver: corrupt cluster"},
+		{"and compactions", compact(6), "DataLoss: etcdserver: corrupt cluster"},
+		{"but not reads", get("k"), "rev=6 count=1 [k=3@6/6/1]"},
+		{"nor read-only transactions", txn(nil, ops(get("k")), nil), "rev=6 then {rev=6 count=1 [k=3@6/6/1]}"},
+		{"it is disarmed", alarm(pb.AlarmRequest_DEACTIVATE, pb.AlarmType_CORRUPT, 7), "rev=6 alarms=[CORRUPT of 7]"},
 	})
 }
 

@@ -43,8 +43,9 @@
 //  1. A header block: 64 KiB, both encoded and decoded. A larger block ends the connection or the call.
 //  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
 //     running, the server stops reading from the connection.
-//  3. Incomplete messages: 128 MiB in total. A call that would exceed this total is reset. Any message may fill
-//     its stream's window, but only 64 messages at a time may be larger than the window.
+//  3. Incomplete messages: 128 MiB, and 8 MiB more for those that fit into one frame. A call that would exceed
+//     this is reset. Any message may fill its stream's window, but only 64 messages at a time may be larger than
+//     the window.
 //  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a running call cannot be repeated, its
 //     answer may overdraw the budget. Once a budget's usage reaches 256 MiB, the server replaces long answers
 //     with an error. Each stream queues one message. When all streams together queue more than 64 MiB, the

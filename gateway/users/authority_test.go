@@ -181,6 +181,18 @@ func TestWriteUsesTheLatestUsers(t *testing.T) {
 	require.ErrorIs(t, put("a"), auth.ErrPermissionDenied)
 }
 
+// A lagging member hashes a password for a user who has just become an administrator.
+func TestHashPasswordUsesTheLatestUsers(t *testing.T) {
+	a, _ := newAuthority(t)
+	enable(t, a)
+	ctx := logIn(t, a, "alice")
+	_, err := a.HashPassword(ctx, "p")
+	require.ErrorIs(t, err, auth.ErrPermissionDenied)
+	apply(t, a, func(st *auth.State) ([]auth.Write, error) { return st.GrantRole("alice", "root") })
+	_, err = a.HashPassword(ctx, "p")
+	require.NoError(t, err)
+}
+
 // TryIdentify must never wait for other members, because it runs on a connection's reader goroutine.
 func TestTryIdentifyNeverWaits(t *testing.T) {
 	a, store := newAuthority(t)

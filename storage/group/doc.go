@@ -3,7 +3,7 @@
 //
 // # The life of a write
 //
-//	caller      Do puts the request into the inbox and waits
+//	caller      DoAsync puts the requests into the inbox
 //	group loop  evaluates everything in the inbox into one entry, and proposes it
 //	log writer  writes the entries of all groups in one batch, with one sync
 //	group loop  learns that the entry is stable; raft commits it
@@ -14,9 +14,9 @@
 // in progress. It also applies small batches itself. While processors are idle, this is faster than
 // handing over to another goroutine.
 //
-// The loop begins a new entry only when this group has no append under way. Requests that arrive
-// during a sync go into the next entry. So batches grow with the load, and an idle member answers
-// after one sync.
+// If this replica leads, the loop begins a new entry only when the group has no append under way.
+// Requests that arrive during a sync go into the next entry. So batches grow with the load, and an idle
+// member answers after one sync. If another replica leads, up to four entries may be in flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages
 // (yield.go). A long entry is logged in pieces, and entries of other groups pass between them

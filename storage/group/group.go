@@ -181,7 +181,7 @@ type Group struct {
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
-	// kept is the length of the queue after the last dropAbandoned.
+	// kept is the length of the queue after the last dropAbandoned, or 0 after a tick.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -379,6 +379,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.tick(g.cfg.ElectionTicks)
+	g.kept = 0 // Let dropAbandoned scan again. A queue that is more than half full cannot double.
+	g.dropAbandoned()
 	if g.seq.epoch == 0 {
 		return
 	}

@@ -290,6 +290,27 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
+// Requests whose callers have left make room, even if they fill the queue.
+func TestFullQueueDropsAbandoned(t *testing.T) {
+	r := startReplica(t, engine.NewMem())
+	defer r.stop(t)
+	r.inLoop(t, func() { r.seq.begun = false })
+	ctx, cancel := context.WithCancel(t.Context())
+	ps := make([]*Proposal, maxQueued)
+	for i := range ps {
+		ps[i] = new(Proposal)
+		ps[i].Set(ctx, unchanged("a"), nil)
+	}
+	r.DoAsync(ps)
+	require.Eventually(t, func() (queued bool) {
+		r.inLoop(t, func() { queued = len(r.queue) == maxQueued })
+		return queued
+	}, time.Minute, time.Millisecond)
+	cancel()
+	r.inLoop(t, r.tick)
+	require.Zero(t, r.Queued())
+}
+
 // listener adapts a function to Listener. It is used through a pointer, because listeners must be comparable.
 type listener func([]*Proposal)
 

@@ -40,9 +40,6 @@ func (g *Group) LeaderChanges() int64 { return g.counts.leaderChanges.Load() }
 // Restoring returns the number of snapshots that are being restored.
 func (g *Group) Restoring() int64 { return g.counts.restoring.Load() }
 
-// Failed returns the number of requests whose epoch ended while they were in flight, or whose caller stopped waiting.
-func (g *Group) Failed() int64 { return g.counts.lost.Load() + g.counts.abandoned.Load() }
-
 // InFlight returns how many entries were proposed here and are not applied yet.
 func (g *Group) InFlight() int64 {
 	n, _ := g.applier.flight.size()

@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
 // TestBulkDeletes checks that large deletions are carried out as bulk deletes, and that the members stay
@@ -148,6 +149,8 @@ func TestAnswersAreBounded(t *testing.T) {
 		_, err := other.Do(t.Context(), op, member.TableVersion{})
 		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
 	}
+	_, err := other.Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: make([]byte, peer.MaxPayloadBytes)}, member.TableVersion{})
+	require.ErrorIs(t, err, member.ErrTooLargeToForward)
 	require.Equal(t, before, leader.Revision())
 	require.Len(t, leader.do(all).PrevKVs, 10)
 }

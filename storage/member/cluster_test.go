@@ -686,7 +686,7 @@ func TestMemberUpdate(t *testing.T) {
 	l, err := ports.Listen()
 	require.NoError(t, err)
 	url := "http://" + l.Addr().String()
-	_, err = c.nodes[0].MemberUpdate(t.Context(), 4711, []string{url})
+	_, err = c.nodes[0].MemberUpdate(t.Context(), 4711, []string{c.nodes[0].url})
 	require.ErrorIs(t, err, member.ErrMemberNotFound)
 	id := c.nodes[0].Members()[slices.IndexFunc(c.nodes[0].Members(), func(i member.Info) bool { return i.Name == n.name })].ID
 	_, err = c.nodes[0].MemberUpdate(t.Context(), id, []string{c.nodes[0].url})

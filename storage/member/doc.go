@@ -8,8 +8,8 @@
 // # Parts
 //
 // A Member consists of parts, each with its own state and locks. A part's fields name the parts that it
-// uses, and newMember connects them. Each exported method of Member is in the file of the part that
-// implements it.
+// uses, and newMember connects them. An exported method of Member is in the file of the part that
+// implements it. Those of no part are in status.go, scan.go, progress.go and report.go.
 //
 //	part             task                                           files
 //	env              configuration, workers, failure                env.go, config.go
@@ -55,8 +55,8 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps CatchUpEntries more entries, unless they occupy too many files. The state is flushed at
-//     least once every SnapshotCount entries.
+//     the log keeps CatchUpEntries more entries, unless they occupy too many files. The state is flushed when
+//     a periodic check finds that a log could drop SnapshotCount entries.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.

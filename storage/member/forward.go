@@ -22,6 +22,9 @@ import (
 // group's applier. A larger request or answer would delay other requests.
 const maxInlineBytes = 64 << 10
 
+// ErrTooLargeToForward means that a write does not fit into a message to the sequencer. The write had no effect.
+var ErrTooLargeToForward = errors.New("member: the request is too large to forward")
+
 // forwarded is a write that this member sends to the sequencer.
 type forwarded struct {
 	peer.AsyncCall
@@ -70,14 +73,17 @@ func (wp *writePath) forward(fs []*forwarded) {
 	calls := make([]*peer.AsyncCall, 0, len(fs))
 	for _, f := range fs {
 		// If the caller has already given up, nothing would cancel the write at the sequencer.
-		if err := f.proposal.Context().Err(); err != nil {
+		err := f.proposal.Context().Err()
+		start := len(buf)
+		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
+		if f.Payload = buf[start:len(buf):len(buf)]; len(f.Payload) > peer.MaxPayloadBytes {
+			err = ErrTooLargeToForward
+		}
+		if err != nil {
 			f.proposal.Answer(evaluate.Result{}, err)
 			group.Finish(f.proposal)
 			continue
 		}
-		start := len(buf)
-		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
-		f.Payload = buf[start:len(buf):len(buf)]
 		wp.trace(f.proposal.Context()).Mark(tracing.Forwarded)
 		calls = append(calls, &f.AsyncCall)
 	}

@@ -27,6 +27,8 @@ type metrics struct {
 	slowApplies           atomic.Int64
 	ranges, txns, reading atomic.Int64
 	slowReads, badReads   atomic.Int64
+	// pendingWrites and failedWrites count the writes that were asked of this member, wherever they are evaluated.
+	pendingWrites, failedWrites atomic.Int64
 	// compacted is the Unix time at which the scrubber last finished deleting compacted versions.
 	compacted atomic.Int64
 
@@ -104,6 +106,19 @@ func (m *metrics) confirmation(err error) {
 		m.slowReads.Add(1)
 	default:
 		m.badReads.Add(1)
+	}
+}
+
+// endWrite counts the end of a pending write. As in etcd, a write has failed if its outcome is unknown, but not if
+// the store has refused it.
+func (m *metrics) endWrite(op evaluate.Op, res *evaluate.Result, err error) {
+	m.pendingWrites.Add(-1)
+	switch {
+	case err == nil:
+		m.countRequest(op, res)
+	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded),
+		errors.Is(err, group.ErrTimeout), errors.Is(err, group.ErrLeaderChanged), errors.Is(err, group.ErrNoLeader):
+		m.failedWrites.Add(1)
 	}
 }
 
@@ -186,9 +201,8 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("etcd", "server", "proposals_applied_total", "The total number of consensus proposals applied.",
 		m.backend.sum(func(r *replica) int64 { return int64(r.AppliedIndex()) }))
 	gauge("etcd", "server", "proposals_pending", "The current number of pending proposals to commit.",
-		m.backend.sum(func(r *replica) int64 { return r.Queued() + r.InFlight() }))
-	counter("etcd", "server", "proposals_failed_total", "The total number of failed proposals seen.",
-		func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return r.Failed() })()) })
+		func() float64 { return float64(m.metrics.pendingWrites.Load()) })
+	counter("etcd", "server", "proposals_failed_total", "The total number of failed proposals seen.", m.metrics.failedWrites.Load)
 	gauge("etcd", "server", "snapshot_apply_in_progress_total", "1 if the server is applying the incoming snapshot. 0 if none.",
 		func() float64 { return min(1, m.backend.sum(func(r *replica) int64 { return r.Restoring() })()) })
 	counter("etcd", "server", "slow_apply_total",

@@ -37,18 +37,22 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls the progress function until two consecutive results are equal. It also returns if a poll fails or
-// ctx ends.
+// waitForIdle polls the progress function until two consecutive results are equal. It also returns if ctx ends, or if
+// a poll other than the first fails.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()
-	for last := int64(-1); ; {
+	for last, isFirst := int64(-1), true; ; isFirst = false {
 		select {
 		case <-timer.C():
 		case <-ctx.Done():
 			return
 		}
+		timer.Reset(interval)
 		n, err := progress(ctx)
+		if err != nil && isFirst {
+			continue // The request timeout has not passed yet, and an election may be under way.
+		}
 		if err != nil || n == last {
 			return
 		}

@@ -24,7 +24,7 @@ func TestLargeDeletesWaitForProgress(t *testing.T) {
 		{"no progress", []int64{7, 7}, first + step},
 		{"progress stops", []int64{7, 8, 9, 20, 20}, first + 4*step},
 		{"the sequencer is gone", []int64{7, 8}, first + 2*step},
-		{"no sequencer", nil, first},
+		{"no sequencer", nil, first + step},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

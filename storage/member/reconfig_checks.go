@@ -14,6 +14,10 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 	members := rc.membership.list()
 	have, found := find(members, change.Info.ID)
 	removed := rc.membership.isRemoved(change.Info.ID)
+	adds := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
+	if !adds && !found {
+		return ErrMemberNotFound
+	}
 	for _, other := range members {
 		for _, u := range change.Info.PeerURLs {
 			if other.ID != change.Info.ID && slices.Contains(other.PeerURLs, u) {
@@ -21,15 +25,11 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 			}
 		}
 	}
-	adds := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
 	if adds {
 		if found || removed {
 			return ErrMemberExists
 		}
 		return rc.checkAdd(members, change.Kind == group.AddLearner)
-	}
-	if !found {
-		return ErrMemberNotFound
 	}
 	switch {
 	case change.Kind == group.RemoveReplica:

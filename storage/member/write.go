@@ -40,7 +40,9 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (
 	return m.writes.do(ctx, op, checked)
 }
 
-func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
+	wp.metrics.pendingWrites.Add(1)
+	defer func() { wp.metrics.endWrite(op, &res, err) }()
 	// If the process was suspended, another member may have become the sequencer. Check that first. Otherwise all
 	// writes that arrived during the pause would be tried locally, and would fail.
 	if wp.pauses.mayBeDeposed() {
@@ -48,7 +50,6 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersio
 			return evaluate.Result{}, err
 		}
 	}
-	var res evaluate.Result
 	try := func(ctx context.Context) (err error) {
 		if wp.seq.isLocal.Load() {
 			res, err = wp.doLocal(ctx, op, checked)
@@ -57,14 +58,10 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersio
 		}
 		return err
 	}
-	var err error
 	if evaluate.DeletesRanges(op) && !hasProgressTimeout(ctx) {
 		err = wp.withProgressTimeout(ctx, func(ctx context.Context) error { return wp.seq.retry(ctx, try) })
 	} else {
 		err = wp.seq.retry(ctx, try)
-	}
-	if err == nil {
-		wp.metrics.countRequest(op, &res)
 	}
 	return res, err
 }

@@ -1,6 +1,8 @@
 package member
 
 import (
+	"context"
+
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -28,15 +30,21 @@ func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 //
 // The caller must also retry with Member.Do if the outcome is group.ErrNotSequencer, evaluate.ErrMultiGroup or
 // evaluate.ErrRecordsChanged. In these cases the request had no effect.
-func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) bool {
+//
+// If Add returns true, the caller must later call either Member.ObserveWrite or Member.ObserveAbandonedWrite.
+func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 	wp := b.writes
 	switch {
 	case !isShort(p.Op):
-		return false
 	case !wp.seq.isLocal.Load():
-		return b.addRemote(p, checked)
+		ok = b.addRemote(p, checked)
+	default:
+		ok = !wp.pauses.mayBeDeposed() && wp.records.isCurrentInCache(checked) && b.addLocal(p)
 	}
-	return !wp.pauses.mayBeDeposed() && wp.records.isCurrentInCache(checked) && b.addLocal(p)
+	if ok {
+		wp.metrics.pendingWrites.Add(1)
+	}
+	return ok
 }
 
 // isShort reports whether op is a put, a delete of a single key, or a transaction without range deletes.
@@ -91,8 +99,11 @@ func (b *WriteBatch) Submit() {
 	}
 }
 
-// ObserveWrite updates the metrics for p, a write in a WriteBatch that has succeeded.
+// ObserveWrite updates the metrics for p, a write in a WriteBatch that has finished.
 func (m *Member) ObserveWrite(p *group.Proposal) {
-	res, _ := p.Outcome()
-	m.metrics.countRequest(p.Op, res)
+	res, err := p.Outcome()
+	m.metrics.endWrite(p.Op, res, err)
 }
+
+// ObserveAbandonedWrite updates the metrics for a write in a WriteBatch whose caller has stopped waiting.
+func (m *Member) ObserveAbandonedWrite() { m.metrics.endWrite(nil, nil, context.Canceled) }

@@ -29,7 +29,8 @@
 //
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
 //     at some applied index. The exception is a long entry, which takes several batches. The rows of a
-//     partly applied entry are invisible, and the entry is applied again after a crash (long.go).
+//     partly applied entry lie above the store's revision, and the entry is applied again after a crash
+//     (long.go). Only readers without a revision, such as LeaseKeys, can see these rows.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to
@@ -37,8 +38,8 @@
 //     Compacted again after it has opened its view.
 //  4. A tombstone at exactly the compacted revision is kept until the next compaction, so that a watch
 //     that starts at that revision delivers the deletion, as in etcd.
-//  5. An 'a' row exists if and only if the newest version of its key is attached to the lease, or was attached
-//     until a pending bulk delete removed the key.
+//  5. An 'a' row exists if the newest version of its key is attached to the lease. Otherwise it exists only
+//     while a pending bulk delete covers the key, and readers skip it.
 //
 // Reads may run concurrently with each other and with a Batch. One goroutine applies batches, and
 // one runs Scrub. Any goroutine may call WriteTombstones.

@@ -60,10 +60,12 @@
 //	welcome  0, version byte, cluster, member: 8 bytes each
 //	refusal  class byte (not 0), code byte, message
 //
-// Method Snapshot is a stream. After the greeting, the sender sends messages of kinds 1 to 3, and the receiver
+// Method Snapshot is a stream. After the greeting, the sender sends messages of kinds 1 to 4, and the receiver
 // sends the final answer:
 //
-//	1 header    2 chunk    3 end    answer
+//	1 header    2 chunk    3 end    4 part    answer
+//
+// A long chunk is sent as several parts, followed by its last piece as kind 2.
 //
 // Method CallBack is a stream that is opened in response to record 7. After the greeting, the accepting side
 // sends the full method name of Talk or Snapshot. The stream then continues as that method, with a new

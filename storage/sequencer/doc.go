@@ -10,6 +10,7 @@
 //  1. Revisions are handed out only while every group is fenced with the epoch, and every decision
 //     of an earlier epoch is complete.
 //  2. At most one decision is incomplete.
-//  3. Each request gets one answer: a result, group.ErrNotSequencer if nothing was done, or
-//     group.ErrLeaderChanged if the outcome is unknown.
+//  3. Each request gets one answer. After group.ErrLeaderChanged or the context's error, its outcome is
+//     unknown. After group.ErrNotSequencer, group.ErrTooManyRequests or an error of its evaluation, it had
+//     no effect.
 package sequencer

@@ -7,6 +7,9 @@
 //	history.go   one caller: compares every response with the model's
 //	replay.go    concurrent callers: orders their calls, then compares
 //	same.go      compares a store's whole content with the model
+//	collect.go   joins the chunks of a streamed read
+//	gap.go       models the gaps that failures leave in the revisions
+//	hash.go      the model's HashKV
 //	format.go    formats requests and responses as text
 //
 // The tests here run a member through crashes and disk faults. They use the same seeds in every

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"golang.org/x/net/dns/dnsmessage"
@@ -31,6 +33,19 @@ import (
 type process struct {
 	log  lockedBuffer
 	done chan error
+}
+
+// result waits until the member has exited, and returns its error.
+func (p *process) result(t *testing.T) error {
+	t.Helper()
+	select {
+	case err := <-p.done:
+		p.done <- err
+		return err
+	case <-time.After(time.Minute):
+		t.Fatal("the member did not exit")
+		return nil
+	}
 }
 
 // start starts a member with these flags, and stops it at the end of the test.
@@ -165,6 +180,39 @@ func TestPlainTextAndTLSOnOneAddress(t *testing.T) {
 	}
 }
 
+// Automatic compaction pauses during a CORRUPT alarm.
+func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
+	at := freeAddresses(t, 2)
+	p := start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
+		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1], "--auto-compaction-retention=1s")
+	p.ready(t)
+	client := connect(t, nil, at[0])
+	alarm := func(action pb.AlarmRequest_AlarmAction) {
+		_, err := pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(t.Context(),
+			&pb.AlarmRequest{Action: action, MemberID: 7, Alarm: pb.AlarmType_CORRUPT})
+		require.NoError(t, err)
+	}
+	// On a slow machine the compaction may precede the alarm. Then try again with a new revision.
+	for {
+		put, err := client.Put(t.Context(), "k", "v")
+		require.NoError(t, err)
+		isCompacted := func() bool {
+			_, err := client.Get(t.Context(), "k", clientv3.WithRev(put.Header.Revision-1))
+			return errors.Is(err, rpctypes.ErrCompacted)
+		}
+		alarm(pb.AlarmRequest_ACTIVATE)
+		wasEarly := isCompacted()
+		if !wasEarly {
+			require.Eventually(t, func() bool { return strings.Contains(p.log.String(), "the alarm CORRUPT is raised") }, time.Minute, 10*time.Millisecond)
+		}
+		alarm(pb.AlarmRequest_DEACTIVATE)
+		require.Eventually(t, isCompacted, time.Minute, 10*time.Millisecond)
+		if !wasEarly {
+			return
+		}
+	}
+}
+
 // Members can communicate over Unix sockets.
 func TestUnixPeers(t *testing.T) {
 	t.Chdir(t.TempDir()) // socket names may be relative, and must be short
@@ -199,7 +247,7 @@ func TestDiscoveryInDNS(t *testing.T) {
 	} {
 		t.Run(c.scheme, func(t *testing.T) {
 			clients, peers := freeAddresses(t, 3), freeAddresses(t, 3)
-			resolver := serveDNS(t, c.service, peers)
+			resolver := serveDNS(t, c.service, peers, dnsmessage.RCodeNameError)
 			var members []*process
 			for i := range clients {
 				members = append(members, start(t, resolver, append(c.args, fmt.Sprintf("--name=m%d", i+1), "--data-dir="+t.TempDir(),
@@ -213,6 +261,19 @@ func TestDiscoveryInDNS(t *testing.T) {
 			requireCluster(t, []string{"m1", "m2", "m3"}, clients...)
 		})
 	}
+}
+
+// A member does not found a cluster from DNS records that are incomplete, or that list it twice.
+func TestDiscoveryInDNSRefused(t *testing.T) {
+	const service = "_etcd-server._tcp.example.test."
+	at := freeAddresses(t, 3)
+	run := func(resolver *net.Resolver, peerURLs string) error {
+		return start(t, resolver, "--data-dir="+t.TempDir(), "--discovery-srv=example.test",
+			"--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
+			"--listen-peer-urls="+peerURLs, "--initial-advertise-peer-urls="+peerURLs).result(t)
+	}
+	require.ErrorContains(t, run(serveDNS(t, service, at[1:2], dnsmessage.RCodeServerFailure), "http://"+at[1]), "server misbehaving")
+	require.ErrorContains(t, run(serveDNS(t, service, at[1:], dnsmessage.RCodeNameError), "http://"+at[1]+",http://"+at[2]), "lists this member twice")
 }
 
 // domainCert caches the certificate and key for systemCertificate, because x509.SetFallbackRoots may be called only
@@ -241,8 +302,8 @@ func systemCertificate(t *testing.T) *pki {
 }
 
 // serveDNS starts a DNS server with SRV records for the given service. The records point to localhost, and take their
-// ports from addresses.
-func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
+// ports from addresses. All other questions get the code otherwise.
+func serveDNS(t *testing.T, service string, addresses []string, otherwise dnsmessage.RCode) *net.Resolver {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -270,7 +331,7 @@ func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
 					})
 				}
 			} else {
-				answer.RCode = dnsmessage.RCodeNameError
+				answer.RCode = otherwise
 			}
 			packed, err := answer.Pack()
 			if err == nil {
@@ -285,29 +346,32 @@ func serveDNS(t *testing.T, service string, addresses []string) *net.Resolver {
 }
 
 // Three members find each other through a discovery service, which is a member of another cluster. A fourth member
-// is refused.
+// is refused, and so are members that share a name.
 func TestDiscoveryService(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
 		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1]).ready(t)
-	_, err := connect(t, nil, at[0]).Put(t.Context(), "/_etcd/registry/new/_config/size", "3")
-	require.NoError(t, err)
+	for token, size := range map[string]string{"new": "3", "unnamed": "2"} {
+		_, err := connect(t, nil, at[0]).Put(t.Context(), "/_etcd/registry/"+token+"/_config/size", size)
+		require.NoError(t, err)
+	}
 
-	clients, peers := freeAddresses(t, 4), freeAddresses(t, 4)
-	member := func(i int) *process {
-		return start(t, nil, fmt.Sprintf("--name=m%d", i+1), "--data-dir="+t.TempDir(),
-			"--discovery-endpoints=http://"+at[0], "--discovery-token=new",
+	clients, peers := freeAddresses(t, 6), freeAddresses(t, 6)
+	member := func(i int, name, token string) *process {
+		return start(t, nil, "--name="+name, "--data-dir="+t.TempDir(),
+			"--discovery-endpoints=http://"+at[0], "--discovery-token="+token,
 			"--listen-client-urls=http://"+clients[i], "--advertise-client-urls=http://"+clients[i],
 			"--listen-peer-urls=http://"+peers[i], "--initial-advertise-peer-urls=http://"+peers[i])
 	}
-	members := []*process{member(0), member(1), member(2)}
+	members := []*process{member(0, "m1", "new"), member(1, "m2", "new"), member(2, "m3", "new")}
 	for _, m := range members {
 		m.ready(t)
 	}
 	requireCluster(t, []string{"m1", "m2", "m3"}, clients[:3]...)
 
-	late := member(3)
-	err = <-late.done
-	late.done <- err
-	require.ErrorContains(t, err, "the cluster already has its 3 members")
+	require.ErrorContains(t, member(3, "m4", "new").result(t), "the cluster already has its 3 members")
+
+	for _, m := range []*process{member(4, "default", "unnamed"), member(5, "default", "unnamed")} {
+		require.ErrorContains(t, m.result(t), `several members have registered as "default"`)
+	}
 }

@@ -277,6 +277,9 @@ func (j *memberServer) startAutoCompaction() {
 			Leads:    func() bool { return j.member.Leader() == j.member.Status().MemberID },
 			Revision: j.member.Revision,
 			Compact: func(ctx context.Context, rev int64) error {
+				if g := j.atomicGateway.Load(); g != nil && g.IsCorrupt() {
+					return errors.New("the alarm CORRUPT is raised") // The old revisions may show where the members diverged.
+				}
 				_, err := j.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
 				return err
 			},

@@ -12,6 +12,7 @@
 //	session_test.go     a cluster under load: workers, watchers, the end
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace for each member, and links that can be cut one way
+//	namespace_test.go   creates the network namespaces
 //	disk_test.go        disks that are slow, hang, or are full
 //	clocks_test.go      members whose clocks are skewed
 //	harness_test.go     tests of the network and the disks

@@ -6,12 +6,15 @@ import (
 	"flag"
 	"io"
 	"net/http"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -118,6 +121,40 @@ func resolve(t *testing.T) *server.Binary {
 		t.Skip("the test applies only to Pebbledash")
 	}
 	return b
+}
+
+// Writes that wait and fail at a follower are counted there, as in etcd.
+func TestFailedWrites(t *testing.T) {
+	members := server.RunCluster(t, server.Config{Binary: resolve(t).Path, Args: []string{steadyLeader}}, 3)
+	is := func(m *server.Server, name string, want int) bool {
+		got, _ := value(read(t, m), "etcd_server_"+name, nil)
+		return int(got) == want
+	}
+	follower := members[slices.IndexFunc(members, func(m *server.Server) bool { return is(m, "is_leader", 0) })]
+	c := client(t, follower)
+	_, err := c.Put(t.Context(), "k", "v")
+	require.NoError(t, err)
+	failed, _ := value(read(t, follower), "etcd_server_proposals_failed_total", nil)
+	for _, m := range members {
+		if m != follower {
+			require.NoError(t, m.Kill())
+		}
+	}
+	const writes = 10
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	for range writes {
+		wg.Go(func() {
+			_, err := c.Put(ctx, "k", "v")
+			assert.Error(t, err)
+		})
+	}
+	require.Eventually(t, func() bool { return is(follower, "proposals_pending", writes) }, time.Minute, 10*time.Millisecond)
+	cancel()
+	wg.Wait()
+	require.Eventually(t, func() bool {
+		return is(follower, "proposals_pending", 0) && is(follower, "proposals_failed_total", int(failed)+writes)
+	}, time.Minute, 10*time.Millisecond)
 }
 
 // TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.

@@ -21,7 +21,12 @@ writes this page.
 
 A metric that etcd has keeps etcd's name, type, labels and buckets. etcd has one raft log and
 Pebbledash has several: metrics of the log are sums over all groups, and metrics of the leader
-are about the group core.
+are about the group core. Also:
+
+* etcd_mvcc_delete_total counts deleted keys, not requests.
+* Both sizes of the database count the stored versions before compression, as the quota does.
+  pebbledash_engine_disk_usage_bytes is the size on disk.
+* pebbledash_flowcontrol_rejected_requests_total appears with the first refused request.
 
 | only in Pebbledash | type | labels | meaning |
 | --- | --- | --- | --- |
