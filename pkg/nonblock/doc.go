@@ -5,6 +5,6 @@
 // call on a non-blocking socket does not need the monitor, because it returns at once. Long calls
 // and builds with the race detector use ordinary system calls.
 //
-// gateway/transport calls [Read], [Write] and [Writev] on the sockets of clients. [Wrap] is for
+// gateway/transport calls [Read] and [Writev] on the sockets of clients. [Wrap] is for
 // connections below TLS and gRPC. Everything may be called concurrently.
 package nonblock
