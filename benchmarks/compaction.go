@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -52,13 +53,11 @@ func runCompaction(ctx context.Context, t *turn) error {
 	if err := runCompacted(ctx, t); err != nil {
 		return err
 	}
-	random := make([]byte, 1<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(random) // It never fails.
 	for _, v := range []struct {
 		name  string
 		value func(i int) []byte
 	}{
-		{"random", func(i int) []byte { return random[i*31%(len(random)-compactedValue):][:compactedValue] }},
+		{"random", randomValue},
 		{"like Kubernetes'", func(i int) []byte { return documents.Pod(i%compactedKeys, i/compactedKeys, compactedValue) }},
 	} {
 		if err := runSteady(ctx, t, v.name, v.value); err != nil {
@@ -66,6 +65,15 @@ func runCompaction(ctx context.Context, t *turn) error {
 		}
 	}
 	return nil
+}
+
+// randomValue returns the value of put i. No two values share bytes, so not even a batch of them compresses.
+func randomValue(i int) []byte {
+	var seed [32]byte
+	binary.LittleEndian.PutUint64(seed[:], uint64(i))
+	value := make([]byte, compactedValue)
+	_, _ = rand.NewChaCha8(seed).Read(value) // It never fails.
+	return value
 }
 
 func compactedKey(i int) []byte {

@@ -216,24 +216,29 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.extraRSS)}, err
 }
 
-// firstContent fetches a page, and returns the time until its response headers arrived.
+// placeholder marks a page that has no content yet, and that a browser loads again.
+const placeholder = "data-again"
+
+// firstContent fetches a page until it has content. It returns the time until the headers of that response arrived.
 func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at, http.NoBody)
 	if err != nil {
 		return 0, err
 	}
-	began := time.Now()
-	a, err := http.DefaultClient.Do(r)
-	if err != nil {
-		return 0, err
+	for began := time.Now(); ; {
+		a, err := http.DefaultClient.Do(r)
+		if err != nil {
+			return 0, err
+		}
+		first := time.Since(began)
+		text, err := io.ReadAll(a.Body)
+		if err = errors.Join(err, a.Body.Close()); err == nil && a.StatusCode != http.StatusOK {
+			err = fmt.Errorf("%s returned %s: %.500s", at, a.Status, text)
+		}
+		if err != nil || !bytes.Contains(text, []byte(placeholder)) {
+			return first, err
+		}
 	}
-	defer a.Body.Close()
-	first := time.Since(began)
-	text, err := io.ReadAll(a.Body)
-	if err == nil && a.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s returned %s: %.500s", at, a.Status, text)
-	}
-	return first, err
 }
 
 // putBeside measures puts at a fixed rate while fn runs.

@@ -220,7 +220,7 @@ func renew(ctx context.Context, c *client) error {
 			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
-			if !began.Before(c.from) {
+			if err == nil && !began.Before(c.from) {
 				c.mu.Lock()
 				c.report.Latencies = append(c.report.Latencies, took)
 				c.mu.Unlock()
