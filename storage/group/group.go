@@ -181,6 +181,8 @@ type Group struct {
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
+	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
+	cutting []*Proposal
 	// kept is the length of the queue after the last dropAbandoned, or 0 after a tick.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
@@ -379,8 +381,9 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.tick(g.cfg.ElectionTicks)
-	g.kept = 0 // Let dropAbandoned scan again. A queue that is more than half full cannot double.
-	g.dropAbandoned()
+	// Let the next dropAbandoned scan, because a queue that is more than half full cannot double.
+	// NB: do not scan here. A tick may come while evaluateEntry walks the queue.
+	g.kept = 0
 	if g.seq.epoch == 0 {
 		return
 	}
@@ -680,8 +683,10 @@ func (g *Group) setConf(conf *raftpb.ConfState) {
 // failAll fails all pending requests when the loop ends.
 func (g *Group) failAll() {
 	box := g.inbox.close()
-	for _, p := range append(g.queue, box.proposals...) {
-		p.fail(ErrStopped)
+	for _, p := range slices.Concat(g.queue, g.cutting, box.proposals) {
+		if p != nil {
+			p.fail(ErrStopped)
+		}
 	}
 	g.reads.waiting = append(g.reads.waiting, box.reads...)
 	g.reads.fail(g, ErrStopped)

@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -308,6 +310,40 @@ func TestFullQueueDropsAbandoned(t *testing.T) {
 	}, time.Minute, time.Millisecond)
 	cancel()
 	r.inLoop(t, r.tick)
+	require.Eventually(t, func() bool { return r.Queued() == 0 }, time.Minute, time.Millisecond)
+}
+
+// A tick in the middle of an evaluation leaves the queue alone, even if a caller has left.
+func TestTickDuringEvaluation(t *testing.T) {
+	r := startReplica(t, engine.NewMem())
+	defer r.stop(t)
+	gone, cancel := context.WithCancel(t.Context())
+	cancel()
+	ps := make([]*Proposal, 100)
+	for i := range ps {
+		ps[i] = &Proposal{Executor: r.Group}
+		ctx := t.Context()
+		if i == len(ps)-1 {
+			ctx = gone
+		}
+		ps[i].Set(ctx, &evaluate.Put{Key: []byte("a")}, nil)
+	}
+	alwaysDue := make(chan time.Time)
+	close(alwaysDue)
+	var yields int64
+	r.inLoop(t, func() {
+		ticks, before := r.ticks, r.WorkDone()
+		r.ticks, r.queue = alwaysDue, slices.Clone(ps)
+		r.inbox.queued.Add(int64(len(ps)))
+		r.eval.SetYieldInterval(1)
+		r.evaluateEntry()
+		r.ticks, yields = ticks, r.WorkDone()-before
+	})
+	require.Positive(t, yields)
+	for i, p := range ps {
+		_, err := p.Wait()
+		require.Equal(t, i == len(ps)-1, err != nil, "request %d: %v", i, err)
+	}
 	require.Zero(t, r.Queued())
 }
 
@@ -471,19 +507,87 @@ func waitForGoroutines(t *testing.T, n int) {
 	t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), n, stacks[:runtime.Stack(stacks, true)])
 }
 
-// TestFailedLog breaks the log's disk. Only durable writes may be acknowledged, and they must survive a restart.
-// Pending callers get an error when the replica stops.
-func TestFailedLog(t *testing.T) {
+// startFragileReplica starts a replica whose writes to the log fail once broken is set.
+func startFragileReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
+	t.Helper()
 	mem := engine.NewCrashableMem()
-	var broken atomic.Bool
+	broken = new(atomic.Bool)
 	fs := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if broken.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite && strings.HasPrefix(op.Path, "log/") {
 			return errors.New("the disk is gone")
 		}
 		return nil
 	}))
-	r := newReplica(t, mem, fs)
+	r = newReplica(t, mem, fs)
 	<-r.Ready()
+	return r, broken
+}
+
+// The log fails while the loop yields to raft, in the middle of an evaluation or of a cut. Each request is answered once.
+func TestFailedLogDuringYield(t *testing.T) {
+	for _, isCut := range []bool{false, true} {
+		r, broken := startFragileReplica(t)
+		r.do(t, put("a", 1))
+		gone, cancel := context.WithCancel(t.Context())
+		cancel()
+		left, waits := new(Proposal), new(Proposal)
+		left.Set(gone, put("b", 1), nil)
+		waits.Set(t.Context(), &evaluate.Put{Key: []byte("c"), Value: make([]byte, 1000)}, nil)
+		var returned atomic.Bool
+		r.post(func() {
+			broken.Store(true)
+			if isCut {
+				r.cfg.PieceBytes = 100
+			} else {
+				r.proposeFence() // The first yield writes this entry.
+				r.eval.SetYieldInterval(1)
+			}
+			r.queue = []*Proposal{left, waits}
+			r.evaluateEntry()
+			returned.Store(true)
+		})
+		require.ErrorContains(t, <-r.fatal, "the disk is gone")
+		r.Stop()
+		r.writer.Close()
+		require.False(t, returned.Load(), "the loop must end inside evaluateEntry")
+		left.failed(t, context.Canceled)
+		waits.failed(t, ErrStopped)
+	}
+}
+
+// A replica outside the group votes for the last voter without comparing logs, unless its log holds a change of the
+// members that it has not applied.
+func TestLastVoterWithUnappliedChange(t *testing.T) {
+	mem := engine.NewMem()
+	r := makeReplica(t, mem, mem, 2, []uint64{1}, nil)
+	r.Start()
+	defer r.stop(t)
+	one := uint64(1)
+	isLastVoterAfter := func(e *raftpb.Entry) (is bool) {
+		r.Step(&raftpb.Message{
+			Type: raftpb.MsgApp.Enum(), From: &one, To: proto.Uint64(2), Term: &one, Commit: &one,
+			Index: proto.Uint64(e.GetIndex() - 1), LogTerm: &one, Entries: []*raftpb.Entry{e},
+		})
+		require.Eventually(t, func() (written bool) {
+			r.inLoop(t, func() {
+				last, _ := r.log.LastIndex()
+				written, is = last == e.GetIndex() && r.writing == 0 && !r.rn.HasReady(), r.isLastVoter(1)
+			})
+			return written
+		}, time.Minute, time.Millisecond)
+		return is
+	}
+	require.True(t, isLastVoterAfter(logEntry(2, 1, 0)))
+	change, err := proto.Marshal(&raftpb.ConfChange{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: proto.Uint64(2)})
+	require.NoError(t, err)
+	require.False(t, isLastVoterAfter(&raftpb.Entry{Index: proto.Uint64(3), Term: &one, Type: raftpb.EntryConfChange.Enum(), Data: change}))
+}
+
+// TestFailedLog breaks the log's disk. Only durable writes may be acknowledged, and they must survive a restart.
+// Pending callers get an error when the replica stops.
+func TestFailedLog(t *testing.T) {
+	r, broken := startFragileReplica(t)
+	mem := r.fs
 	r.do(t, put("a", 1))
 	broken.Store(true)
 	const n = 10

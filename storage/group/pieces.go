@@ -65,6 +65,7 @@ func (g *Group) isLong(bytes int) bool {
 func (g *Group) cut(e inflightEntry) inflightEntry {
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
+	g.cutting = e.waiting
 	for ; len(rest) > g.cfg.PieceBytes; rest = rest[g.cfg.PieceBytes:] {
 		data := g.compressor.encodePiece(KindPiece, e.epoch, e.number, e.piece, rest[:g.cfg.PieceBytes])
 		g.applier.flight.add(inflightEntry{epoch: e.epoch, number: e.number, piece: e.piece, cut: true, data: data})
@@ -72,6 +73,7 @@ func (g *Group) cut(e inflightEntry) inflightEntry {
 		g.proposePending()
 		g.yieldToRaft()
 	}
+	g.cutting = nil
 	e.cut, e.data = true, g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
 	return e
 }

@@ -300,12 +300,13 @@ func (g *Group) evaluateEntry() {
 	g.eval.Begin(data)
 	taken := 0
 	var changed []*Proposal
-	for _, p := range g.queue[:n] {
+	for i, p := range g.queue[:n] {
 		if g.eval.Len() > maxEntryBytes {
 			break // The entry is full. Even small requests can have large effects.
 		}
 		if p.ctx.Err() != nil {
 			// The caller has given up, and the request has had no effect.
+			g.queue[i] = nil // If the loop ends during a later evaluation, failAll must not answer p again.
 			p.fail(p.ctx.Err())
 			taken++
 			continue
@@ -319,6 +320,7 @@ func (g *Group) evaluateEntry() {
 		}
 		taken++
 		if err != nil && isRedirect(err) {
+			g.queue[i] = nil
 			p.fail(err)
 			continue
 		}

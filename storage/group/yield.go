@@ -5,6 +5,8 @@ import "go.etcd.io/raft/v3/raftpb"
 // yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader does
 // not lose its leadership. It changes nothing that evaluation depends on.
 //
+// NB: it does not return if a write to the log fails. Group.failAll must then find each unanswered request, once.
+//
 // Its callers are the evaluator and Group.cut. It must not be called from within handleReady.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
