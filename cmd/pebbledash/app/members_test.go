@@ -192,8 +192,10 @@ func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
 			&pb.AlarmRequest{Action: action, MemberID: 7, Alarm: pb.AlarmType_CORRUPT})
 		require.NoError(t, err)
 	}
+	wasRefused := func() bool { return strings.Contains(p.log.String(), "the alarm CORRUPT is raised") }
 	// On a slow machine the compaction may precede the alarm. Then try again with a new revision.
-	for {
+	for try := 0; !wasRefused(); try++ {
+		require.Less(t, try, 10, "every compaction has succeeded")
 		put, err := client.Put(t.Context(), "k", "v")
 		require.NoError(t, err)
 		isCompacted := func() bool {
@@ -201,15 +203,9 @@ func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
 			return errors.Is(err, rpctypes.ErrCompacted)
 		}
 		alarm(pb.AlarmRequest_ACTIVATE)
-		wasEarly := isCompacted()
-		if !wasEarly {
-			require.Eventually(t, func() bool { return strings.Contains(p.log.String(), "the alarm CORRUPT is raised") }, time.Minute, 10*time.Millisecond)
-		}
+		require.Eventually(t, func() bool { return wasRefused() || isCompacted() }, time.Minute, 10*time.Millisecond)
 		alarm(pb.AlarmRequest_DEACTIVATE)
 		require.Eventually(t, isCompacted, time.Minute, 10*time.Millisecond)
-		if !wasEarly {
-			return
-		}
 	}
 }
 

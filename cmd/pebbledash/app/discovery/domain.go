@@ -11,7 +11,7 @@ import (
 )
 
 // services are the SRV records to look up, with their schemes.
-var services = []struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
+var services = [2]struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
 // findInDomain finds the members in the SRV records of a domain. The domain needs records for etcd-server-ssl,
 // etcd-server or both.
@@ -24,22 +24,14 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	if err != nil {
 		return Cluster{}, err
 	}
+	records, err := lookUpServices(ctx, resolver, cfg)
+	if err != nil {
+		return Cluster{}, err
+	}
 	found := Cluster{Token: cfg.ClusterToken}
 	var members []string
-	var failed []error
-	for _, service := range services {
-		name := service.name
-		if cfg.ServiceName != "" {
-			name += "-" + cfg.ServiceName
-		}
-		_, records, err := resolver.LookupSRV(ctx, name, "tcp", cfg.SRV)
-		if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
-			failed = append(failed, err)
-		} else if err != nil {
-			// With only some of the members, this member would found another cluster than they do.
-			return Cluster{}, fmt.Errorf("--discovery-srv=%s: %w", cfg.SRV, err)
-		}
-		for _, record := range records {
+	for i, service := range services {
+		for _, record := range records[i] {
 			host := net.JoinHostPort(strings.TrimSuffix(record.Target, "."), strconv.Itoa(int(record.Port)))
 			members = append(members, host+"="+service.scheme+"://"+host)
 			address, err := resolve(ctx, resolver, host)
@@ -61,9 +53,6 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			}
 		}
 	}
-	if len(members) == 0 {
-		return Cluster{}, fmt.Errorf("--discovery-srv=%s has no members: %w", cfg.SRV, errors.Join(failed...))
-	}
 	slices.Sort(members)
 	found.Members = strings.Join(slices.Compact(members), ",")
 	cfg.Logger.Info("found the members of the cluster in DNS", "domain", cfg.SRV, "members", found.Members)
@@ -71,6 +60,36 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 		return Cluster{}, fmt.Errorf("--discovery-srv=%s lists the members %s, but none of them matches --initial-advertise-peer-urls", cfg.SRV, found.Members)
 	}
 	return found, nil
+}
+
+// lookUpServices returns the records of each of the services. It fails if one of the lookups has no clear answer,
+// because this member would otherwise found another cluster than the members that see all records.
+func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
+	var names [2]string
+	var errs [2]error
+	domain := cfg.SRV
+	for i, service := range services {
+		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
+		var answered string
+		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
+		if rooted, ok := strings.CutPrefix(answered, "_"+names[i]+"._tcp."); ok {
+			domain = rooted
+		}
+	}
+	if len(records[0])+len(records[1]) == 0 {
+		return records, fmt.Errorf("--discovery-srv=%s has no members: %w", cfg.SRV, errors.Join(errs[:]...))
+	}
+	for i, err := range errs {
+		if err == nil {
+			continue
+		}
+		// The error may be about a name from the resolver's search list. So ask again, in the domain that has answered.
+		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
+		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
+			return records, fmt.Errorf("--discovery-srv=%s: %w", cfg.SRV, err)
+		}
+	}
+	return records, nil
 }
 
 // addressesOf resolves this member's peer URLs. It returns a map from each ip:port to the scheme of its URL.
