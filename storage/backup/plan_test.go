@@ -2,6 +2,7 @@ package backup_test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"strings"
 	"syscall"
@@ -188,16 +189,22 @@ func TestNewestBehindDamage(t *testing.T) {
 	require.NoError(t, err)
 }
 
+// failing wraps fs so that one kind of operation fails on all paths that contain part.
+func failing(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
+	return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == kind && strings.Contains(op.Path, part) {
+			return err
+		}
+		return nil
+	}))
+}
+
+func memScratch(fs engine.FS) backup.Scratch {
+	return backup.Scratch{FS: fs, Dir: "s", Progress: func(int64) {}}
+}
+
 // Verify does not call a backup damaged because a read of the repository fails, or the scratch directory is full.
 func TestVerifyCannotCheck(t *testing.T) {
-	failing := func(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
-		return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if op.Kind == kind && strings.Contains(op.Path, part) {
-				return err
-			}
-			return nil
-		}))
-	}
 	mem := engine.NewMem()
 	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, second(10))
 	for _, tc := range []struct {
@@ -210,7 +217,7 @@ func TestVerifyCannotCheck(t *testing.T) {
 	} {
 		cfg := backup.Config{Dir: "r", FS: tc.repository}
 		c, got := catalog(t, cfg), backup.Verified{}
-		scratch := backup.Scratch{FS: tc.scratch, Dir: "s", Progress: func(int64) {}}
+		scratch := memScratch(tc.scratch)
 		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) { got = v }))
 		require.Empty(t, got.Damage)
 		require.ErrorIs(t, got.Err, tc.want)
@@ -227,7 +234,7 @@ func TestHoles(t *testing.T) {
 		// the files are not a real checkpoint.
 		damage := func() (text string) {
 			c := catalog(t, cfg)
-			scratch := backup.Scratch{FS: engine.NewMem(), Dir: "s", Progress: func(int64) {}}
+			scratch := memScratch(engine.NewMem())
 			require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) {
 				text += strings.Join(v.Damage, "\n")
 			}))
@@ -250,6 +257,15 @@ func TestHoles(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 60, p.Revision)
 		require.Equal(t, compacted < 20, strings.Contains(damage(), hole))
+
+		// Without the segment after the hole, Verify cannot tell whether the hole is damage.
+		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failing(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
+		var errs []error
+		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.Verified) {
+			require.NotContains(t, strings.Join(v.Damage, "\n"), hole)
+			errs = append(errs, v.Err)
+		}))
+		require.ErrorIs(t, errors.Join(errs...), syscall.EACCES)
 
 		_, err = open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1})
 		require.NoError(t, err)

@@ -91,8 +91,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 			}
 			return err
 		})
-		if c.hole != nil && !r.isHarmless(ctx, c.hole) {
-			v.damage("%v", c.hole)
+		if c.hole != nil {
+			v.Err = r.checkHole(ctx, c.hole, &v)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -110,14 +110,21 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// isHarmless reports whether a hole is expected: a compaction caused it, and a later backup follows it.
-func (r *Repository) isHarmless(ctx context.Context, h *Hole) bool {
+// checkHole adds a hole to v's damage, unless a compaction caused it and a later backup follows it. It returns an
+// error if it cannot tell.
+func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {
 		compacted = changes.Head.Compacted
 		return nil
 	})
-	return err == nil && h.Bridged && compacted >= h.From.Revision
+	if h.Bridged && errors.As(err, new(unreadableError)) {
+		return err
+	}
+	if err != nil || !h.Bridged || compacted < h.From.Revision {
+		v.damage("%v", h)
+	}
+	return nil
 }
 
 func (v *Verified) damage(format string, args ...any) {
