@@ -65,6 +65,9 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	}
 	if len(lists) == 0 {
 		lists = [][]byte{content}
+	} else if len(lists) != bytes.Count(content, []byte("-----BEGIN")) {
+		// pem.Decode skips a damaged block, which would lift its revocations.
+		return nil, errors.New("a PEM block is damaged or incomplete")
 	}
 	serials := map[string]struct{}{}
 	for _, der := range lists {

@@ -16,6 +16,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -396,6 +397,8 @@ func TestRevoked(t *testing.T) {
 	require.Error(t, s.greet(t, bob))
 	s.folder.write(t, "revoked.crl", append([]byte("\ufeff"), both...))
 	require.Error(t, s.greet(t, bob), "a file that would lose its first list is not loaded")
+	s.folder.write(t, "revoked.crl", slices.Concat(both[len(list):], list[:len(list)-40]))
+	require.Error(t, s.greet(t, bob), "a file whose last list is cut short is not loaded")
 	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
 	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" with serial number 67 was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")
