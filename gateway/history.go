@@ -102,7 +102,8 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 		func(h *member.VersionsHead) error {
 			return theirs(begin(&historypb.Head{
 				ClusterId: s.headers.clusterID, MemberId: s.headers.memberID,
-				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime), Partly: h.Partly,
+				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime),
+				Partly: h.Partly, NotKept: h.NotKept,
 			}))
 		},
 		func(v *member.PastVersion) error { return theirs(emit(fromVersion(v))) })

@@ -9,11 +9,12 @@
 package historypb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -280,7 +281,10 @@ type Head struct {
 	Since     int64 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
 	SinceTime int64 `protobuf:"varint,7,opt,name=since_time,json=sinceTime,proto3" json:"since_time,omitempty"`
 	// partly means that some of the keys keep no versions past a compaction.
-	Partly        bool `protobuf:"varint,8,opt,name=partly,proto3" json:"partly,omitempty"`
+	Partly bool `protobuf:"varint,8,opt,name=partly,proto3" json:"partly,omitempty"`
+	// not_kept names the resources that may lack versions for this reason, other than events and leases.
+	// "*" stands for all resources without limits of their own.
+	NotKept       []string `protobuf:"bytes,9,rep,name=not_kept,json=notKept,proto3" json:"not_kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +373,13 @@ func (x *Head) GetPartly() bool {
 		return x.Partly
 	}
 	return false
+}
+
+func (x *Head) GetNotKept() []string {
+	if x != nil {
+		return x.NotKept
+	}
+	return nil
 }
 
 type Version struct {
@@ -603,7 +614,7 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x02at\"\x7f\n" +
 	"\x10VersionsResponse\x12/\n" +
 	"\x04head\x18\x01 \x01(\v2\x1b.pebbledash.history.v1.HeadR\x04head\x12:\n" +
-	"\bversions\x18\x02 \x03(\v2\x1e.pebbledash.history.v1.VersionR\bversions\"\xcf\x01\n" +
+	"\bversions\x18\x02 \x03(\v2\x1e.pebbledash.history.v1.VersionR\bversions\"\xea\x01\n" +
 	"\x04Head\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x1b\n" +
@@ -614,7 +625,8 @@ const file_gateway_historypb_history_proto_rawDesc = "" +
 	"\x05since\x18\x06 \x01(\x03R\x05since\x12\x1d\n" +
 	"\n" +
 	"since_time\x18\a \x01(\x03R\tsinceTime\x12\x16\n" +
-	"\x06partly\x18\b \x01(\bR\x06partly\"\x8d\x02\n" +
+	"\x06partly\x18\b \x01(\bR\x06partly\x12\x19\n" +
+	"\bnot_kept\x18\t \x03(\tR\anotKept\"\x8d\x02\n" +
 	"\aVersion\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12'\n" +

@@ -382,7 +382,7 @@ func (p *page) visible(key []byte) (bool, error) {
 
 func (p *page) begin(h *member.VersionsHead) error {
 	p.list.ResourceVersion = strconv.FormatInt(h.Revision, 10)
-	p.list.History = v1alpha1.HistoryRange{From: h.From, To: h.To, Since: h.Since, SinceTime: microTime(h.SinceTime)}
+	p.list.History = v1alpha1.HistoryRange{From: h.From, To: h.To, Since: h.Since, SinceTime: microTime(h.SinceTime), NotKept: h.NotKept}
 	if p.after != nil {
 		p.list.History.From = p.after.From
 	}

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -9,10 +10,22 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
+
+// NotKept returns the resources in span for which the history is turned off. It omits route.EphemeralResources. The
+// name "*" stands for all resources without limits of their own.
+func (a *Store) NotKept(span mvcc.Span) (names []string) {
+	for _, i := range a.classes.inSpan(span) {
+		if c := a.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
+			names = append(names, cmp.Or(c.name, "*"))
+		}
+	}
+	return names
+}
 
 // Since returns how far back the history of span reaches, given the age and size limits. If the limits have
 // not caused any deletion yet, it returns the zero time. ok is false if history is turned off for a part of

@@ -251,7 +251,9 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 		return nil
 	}
 	at, whole := a.Since(span)
-	h.Partly = !whole
+	if h.Partly = !whole; h.Partly && h.From < kh.backend.space.Compacted() {
+		h.NotKept = a.NotKept(span)
+	}
 	if at.IsZero() {
 		return nil
 	}

@@ -54,6 +54,9 @@ type VersionsHead struct {
 	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
 	// to the last compaction.
 	Partly bool
+	// NotKept names the resources that may lack versions for this reason, as history.Store.NotKept does. It is empty
+	// if From is not compacted.
+	NotKept []string
 }
 
 // PastVersion is a version of a key with its approximate time, which is zero if it is unknown.

@@ -188,6 +188,7 @@ name them.`
 		if note := a.coverageNote(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 		}
+		a.warnNotKept(cmd.ErrOrStderr())
 		return output(cmd, environ, func(out io.Writer) error {
 			return writeRecords(out, format, strings.TrimSuffix(f.etcdPrefix, "/")+"/", all, *wide, isColoured(cmd.OutOrStdout(), environ))
 		})

@@ -78,6 +78,7 @@ not the data itself.
 					return err
 				}
 			}
+			a.warnNotKept(cmd.ErrOrStderr())
 			if a.head != nil && a.head.To <= 1 {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 			}
@@ -188,6 +189,7 @@ To undo an accident, use "history apply", which runs many more checks.
 		}
 		defer a.close()
 		all, unreadable, err := a.objectsAtMoment(targets, selector)
+		a.warnNotKept(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}

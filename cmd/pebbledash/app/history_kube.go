@@ -120,7 +120,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			return err
 		}
 		h := list.History
-		onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime)})
+		onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime), NotKept: h.NotKept})
 		for i := range list.Items {
 			v, err := k.version(&list.Items[i])
 			if err == nil {

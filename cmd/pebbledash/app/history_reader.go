@@ -496,6 +496,7 @@ func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) 
 func (a *historyReader) pinRevisions(h *historypb.Head) {
 	if a.head != nil {
 		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
+		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, a.head.NotKept...))))
 	}
 	a.head = h
 	if h.From > 0 {
@@ -515,6 +516,17 @@ func (a *historyReader) coverageNote() string {
 		text += ", " + formatTime(h.SinceTime)
 	}
 	return text + "; other members may have older history (select one with --endpoints)"
+}
+
+// warnNotKept writes a warning if the result may lack objects, because the member keeps no history of their resource.
+func (a *historyReader) warnNotKept(w io.Writer) {
+	for _, name := range a.head.GetNotKept() {
+		if name == "*" {
+			name = "most resources"
+		}
+		fmt.Fprintf(w, "warning: this member keeps no history of %s; their versions from before the last compaction are missing\n",
+			printable([]byte(name)))
+	}
 }
 
 // formatTime formats milliseconds since 1970 as local time.

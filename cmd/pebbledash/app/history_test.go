@@ -114,6 +114,30 @@ func TestHistoryForgotten(t *testing.T) {
 	}
 }
 
+// The commands warn if a namespace's past lacks a resource, because its history is turned off.
+func TestHistoryNotKept(t *testing.T) {
+	at := freeAddresses(t, 2)
+	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
+		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1], "--history-retention=24h,secrets#0").ready(t)
+	client := connect(t, nil, "http://"+at[0])
+	for range 3 { // revisions 2 to 4
+		_, err := client.Put(t.Context(), "/registry/configmaps/shop/c", `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c","namespace":"shop"}}`)
+		require.NoError(t, err)
+	}
+	_, err := client.Compact(t.Context(), 3, clientv3.WithCompactPhysical())
+	require.NoError(t, err)
+	const warning = "warning: this member keeps no history of secrets;"
+	for command, warnings := range map[string]int{
+		"manifests --at=2": 1, "diff --from=2": 1, "changes --from=2": 1,
+		"manifests --at=3": 0, "manifests configmaps --at=2": 0,
+	} {
+		code, _, stderr := runMain(t, nil, words("history "+command+" -n shop --endpoints=http://"+at[0])...)
+		require.Zero(t, code, stderr)
+		require.Equal(t, warnings, strings.Count(stderr, warning), "%s: %s", command, stderr)
+		require.Equal(t, warnings, strings.Count(stderr, "no history of"), "%s: %s", command, stderr)
+	}
+}
+
 // words splits a command line into words. Quoted text counts as one word.
 func words(line string) (all []string) {
 	for _, w := range regexp.MustCompile(`(?:[^\s"]|"[^"]*")+`).FindAllString(line, -1) {

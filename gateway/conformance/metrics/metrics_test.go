@@ -140,6 +140,8 @@ func TestFailedWrites(t *testing.T) {
 			require.NoError(t, m.Kill())
 		}
 	}
+	// Wait until the follower has noticed, or it could forward a write and fail it at once.
+	require.Eventually(t, func() bool { return is(follower, "has_leader", 0) }, time.Minute, 10*time.Millisecond)
 	const writes = 10
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup

@@ -123,6 +123,11 @@ func (in *HistoryRange) DeepCopyInto(out *HistoryRange) {
 		in, out := &in.SinceTime, &out.SinceTime
 		*out = (*in).DeepCopy()
 	}
+	if in.NotKept != nil {
+		in, out := &in.NotKept, &out.NotKept
+		*out = make([]string, len(*in))
+		copy(*out, *in)
+	}
 	return
 }
 

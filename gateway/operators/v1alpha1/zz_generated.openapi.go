@@ -365,6 +365,25 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							Ref: ref(v1.MicroTime{}.OpenAPIModelName()),
 						},
 					},
+					"notKept": {
+						VendorExtensible: spec.VendorExtensible{
+							Extensions: spec.Extensions{
+								"x-kubernetes-list-type": "set",
+							},
+						},
+						SchemaProps: spec.SchemaProps{
+							Description: "NotKept names the selected resources whose compacted versions are missing because their history is turned off. Events and leases are not listed. \"*\" stands for all resources without limits of their own.",
+							Type:        []string{"array"},
+							Items: &spec.SchemaOrArray{
+								Schema: &spec.Schema{
+									SchemaProps: spec.SchemaProps{
+										Type:   []string{"string"},
+										Format: "",
+									},
+								},
+							},
+						},
+					},
 				},
 				Required: []string{"from", "to", "since"},
 			},
