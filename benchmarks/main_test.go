@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -33,8 +34,9 @@ func TestParse(t *testing.T) {
 	require.Equal(t, 7, p.turns)
 	require.Equal(t, modes["full"].measure, p.measure)
 
-	p, mode, err = parse([]string{"-server=a=/x/a"})
+	p, mode, err = parse([]string{"-server=a=x/a"})
 	require.NoError(t, err)
+	require.True(t, filepath.IsAbs(p.peers[0].binary))
 	require.Equal(t, "quick", mode)
 	require.Len(t, p.shapes, 3)
 	require.Equal(t, 1, p.members)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -248,8 +249,12 @@ func (p *plan) addPeer(text string) error {
 	if !ok || name == "" || len(words) == 0 {
 		return errors.New("want name=program")
 	}
+	var err error
+	if strings.Contains(words[0], "/") {
+		words[0], err = filepath.Abs(words[0]) // A server starts in its own directory.
+	}
 	p.peers = append(p.peers, peer{name: name, binary: words[0], args: words[1:]})
-	return nil
+	return err
 }
 
 // withOverrides returns each peer twice: with and without separate addresses (see peer.overrides).
