@@ -237,7 +237,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			ws.wake() // Try to answer it first. A later request could share its answer, or cause it to be dropped.
+			// Try to answer the progress request before reading on. Otherwise its answer could be merged or dropped.
+			ws.wake()
 			break
 		}
 	}

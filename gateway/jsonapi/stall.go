@@ -19,7 +19,8 @@ const (
 // writeLong writes b in pieces, each with its own deadline.
 func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(time.Time) error) (n int, err error) {
 	for piece := range slices.Chunk(b, pieceBytes) {
-		_ = setDeadline(clock.Real{}.Now().Add(timeout)) // The HTTP/2 transport has no deadlines, but its own bounds.
+		// Ignore the error: our HTTP/2 transport does not support deadlines, and has its own limits.
+		_ = setDeadline(clock.Real{}.Now().Add(timeout))
 		k, err := w.Write(piece)
 		if n += k; err != nil {
 			return n, err

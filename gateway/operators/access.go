@@ -116,5 +116,6 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 	if p, _ := path.(string); p != "" {
 		key, end = []byte(p), []byte(p[:len(p)-1]+string(rune('/'+1)))
 	}
-	return by.MayRead(key, end) && by.RecheckRange(key, end) == nil // The request may have waited for a count.
+	// Recheck too, because permissions may have changed while the keys were counted.
+	return by.MayRead(key, end) && by.RecheckRange(key, end) == nil
 }

@@ -65,7 +65,7 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	}
 	if len(lists) == 0 {
 		lists = [][]byte{content}
-	} else if len(lists) != bytes.Count(content, []byte("-----BEGIN")) {
+	} else if len(lists) != max(bytes.Count(content, []byte("-----BEGIN")), bytes.Count(content, []byte("-----END"))) {
 		// pem.Decode skips a damaged block, which would lift its revocations.
 		return nil, errors.New("a PEM block is damaged or incomplete")
 	}

@@ -399,6 +399,8 @@ func TestRevoked(t *testing.T) {
 	require.Error(t, s.greet(t, bob), "a file that would lose its first list is not loaded")
 	s.folder.write(t, "revoked.crl", slices.Concat(both[len(list):], list[:len(list)-40]))
 	require.Error(t, s.greet(t, bob), "a file whose last list is cut short is not loaded")
+	s.folder.write(t, "revoked.crl", both[1:])
+	require.Error(t, s.greet(t, bob), "a file whose first line is damaged is not loaded")
 	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
 	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" with serial number 67 was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")

@@ -49,9 +49,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if w needs a previous value for an event of the chunk below that
-// revision. Otherwise it returns 0. Such a watch must end, as a lagging watch does in etcd. It would otherwise receive
-// any number of events without their previous values.
+// lostPrevious checks whether a compaction has removed a previous value that w needs for this chunk. If so, it
+// returns the compacted revision, and the watch must end, as a lagging watch does in etcd. Otherwise it returns 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0

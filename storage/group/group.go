@@ -336,6 +336,7 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
+	defer func() { g.queue = append(g.queue, box.proposals...) }() // The loop may end inside handle; see yieldToRaft.
 	for {
 		g.handleReady()
 		// A leader does not evaluate during an append; see canEvaluate.
@@ -381,8 +382,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.tick(g.cfg.ElectionTicks)
-	// Let the next dropAbandoned scan, because a queue that is more than half full cannot double.
-	// NB: do not scan here. A tick may come while evaluateEntry walks the queue.
+	// dropAbandoned scans only after the queue has doubled. A queue that is over half full cannot double, so reset g.kept.
+	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
 	if g.seq.epoch == 0 {
 		return

@@ -9,7 +9,7 @@
 //
 // A Member consists of parts, each with its own state and locks. A part's fields name the parts that it
 // uses, and newMember connects them. An exported method of Member is in the file of the part that
-// implements it. Those of no part are in status.go, scan.go, progress.go and report.go.
+// implements it. The remaining methods are in status.go, scan.go, progress.go and report.go.
 //
 //	part             task                                           files
 //	env              configuration, workers, failure                env.go, config.go

@@ -223,7 +223,11 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 // checkNotDropped returns ErrVersionsDropped if the response header h reports versions as available, but the
 // history has since lost them. oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
-	if h.From == 0 || kh.extentOf(kh.usableFor(span)) == oldExtent {
+	a := kh.usableFor(span)
+	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
+		return ErrVersionsDropped // A compaction has passed h.From during the read.
+	}
+	if h.From == 0 || kh.extentOf(a) == oldExtent {
 		return nil
 	}
 	now := VersionsHead{Revision: h.Revision}
@@ -234,6 +238,14 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 		return ErrVersionsDropped
 	}
 	return nil
+}
+
+// notKept returns VersionsHead.NotKept for a read of span that starts at revision from. The history may be nil.
+func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
+	if a == nil || from >= kh.backend.space.Compacted() {
+		return nil
+	}
+	return a.NotKept(span)
 }
 
 // setSince finds the point from which the history of span is complete, and stores it in h.Since and h.SinceTime.
@@ -251,9 +263,7 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 		return nil
 	}
 	at, whole := a.Since(span)
-	if h.Partly = !whole; h.Partly && h.From < kh.backend.space.Compacted() {
-		h.NotKept = a.NotKept(span)
-	}
+	h.Partly, h.NotKept = !whole, kh.notKept(a, span, h.From)
 	if at.IsZero() {
 		return nil
 	}

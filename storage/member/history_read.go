@@ -54,8 +54,8 @@ type VersionsHead struct {
 	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
 	// to the last compaction.
 	Partly bool
-	// NotKept names the resources that may lack versions for this reason, as history.Store.NotKept does. It is empty
-	// if From is not compacted.
+	// NotKept names the resources that may lack versions for this reason, as history.Store.NotKept does. It is set
+	// only if From is below the compacted revision.
 	NotKept []string
 }
 

@@ -342,6 +342,18 @@ func TestSinceWithoutRetention(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, since, h.Since, resource)
 	}
+
+	// A read of several resources fails if a compaction frees Secrets meanwhile. The next read names them.
+	all := &member.VersionsRequest{Key: []byte("/registry/"), End: []byte("/registry0"), From: member.Moment{Revision: last}}
+	err := n.Versions(t.Context(), all, func(h *member.VersionsHead) error {
+		require.Empty(t, h.NotKept)
+		n.compact(n.put("/registry/secrets/a/b", "3"))
+		return nil
+	}, func(*member.PastVersion) error { return nil })
+	require.ErrorIs(t, err, member.ErrVersionsDropped)
+	h, _, err := n.versions(all)
+	require.NoError(t, err)
+	require.Equal(t, []string{"secrets"}, h.NotKept)
 }
 
 // A read at a time before the oldest timestamp must be reported as incomplete.

@@ -66,6 +66,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		if err := output(cmd, environ, func(out io.Writer) error { return u.show(out, plan) }); err != nil {
 			return err
 		}
+		u.history.warnNotKept(cmd.ErrOrStderr())
 		if *dryRun || plan.Count(undo.Create, undo.Update) == 0 {
 			return notRestoredError(plan.Count(undo.Refuse))
 		}

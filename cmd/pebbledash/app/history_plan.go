@@ -44,7 +44,6 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	u.history.warnNotKept(u.cmd.ErrOrStderr())
 	for _, s := range plan.Steps {
 		if s.Urgent {
 			fmt.Fprintf(u.cmd.ErrOrStderr(), "warning: %s: %s\n", nameOf(s.Ref), terminal.EscapeLine(s.Reason))

@@ -114,7 +114,7 @@ func TestHistoryForgotten(t *testing.T) {
 	}
 }
 
-// The commands warn if a namespace's past lacks a resource, because its history is turned off.
+// The commands warn if results may be incomplete because a resource's history is off.
 func TestHistoryNotKept(t *testing.T) {
 	at := freeAddresses(t, 2)
 	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],

@@ -81,7 +81,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	groups, err := dir.Groups()
 	if err != nil {
 		// Show the state even if the log is damaged.
-		_, err = fmt.Fprintf(w, "note: the newest writes may be missing; run \"pebbledash verify\": %v\n", err)
+		_, err = fmt.Fprintf(w, "note: the newest writes may be missing (%v); run \"pebbledash verify\"\n", err)
 		return err
 	}
 	var behind []string

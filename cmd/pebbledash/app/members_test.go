@@ -298,8 +298,8 @@ func systemCertificate(t *testing.T) *pki {
 }
 
 // serveDNS starts a DNS server with SRV records for the given service. The records point to localhost, and take their
-// ports from addresses. All other questions get the code otherwise.
-func serveDNS(t *testing.T, service string, addresses []string, otherwise dnsmessage.RCode) *net.Resolver {
+// ports from addresses. All other questions get defaultRCode.
+func serveDNS(t *testing.T, service string, addresses []string, defaultRCode dnsmessage.RCode) *net.Resolver {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -327,7 +327,7 @@ func serveDNS(t *testing.T, service string, addresses []string, otherwise dnsmes
 					})
 				}
 			} else {
-				answer.RCode = otherwise
+				answer.RCode = defaultRCode
 			}
 			packed, err := answer.Pack()
 			if err == nil {

@@ -112,7 +112,7 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the selected resources whose compacted versions are missing because their history is turned off.
+	// NotKept names the resources whose compacted versions may be missing, because their history is turned off.
 	// Events and leases are not listed. "*" stands for all resources without limits of their own.
 	// +optional
 	// +listType=set

@@ -9,6 +9,6 @@
 //
 //  1. An upload holds one part in memory. The bucket checks the MD5 of each part.
 //  2. Every request is retried with a backoff, and has a time limit. An interrupted download is resumed.
-//     The lookup of the bucket's region is retried without a pause, and not if the connection is refused.
+//     The exception is the lookup of the bucket's region: it is retried at once, and only after a broken connection.
 //  3. Errors and names contain no credentials.
 package s3

@@ -28,7 +28,7 @@
 //	kv              key, create, mod, version, value, lease
 //
 // Missing and empty lists or byte strings mean the same in every request and result. Both are
-// decoded as nil. The exception is a record's value, which has a flag.
+// decoded as nil. A record's value is the exception: a flag distinguishes nil from empty.
 //
 // Decoders do not trust their input. They allocate in proportion to its size, and refuse anything
 // unknown. The functions are safe for concurrent use.

@@ -72,7 +72,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		if rooted, ok := strings.CutPrefix(answered, "_"+names[i]+"._tcp."); ok {
+		// The answer has the domain's full name, unless a CNAME has led to another domain.
+		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
+		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
 		}
 	}
