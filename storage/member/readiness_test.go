@@ -37,8 +37,8 @@ func TestOldPromiseIsIgnored(t *testing.T) {
 	require.GreaterOrEqual(t, restarted.Closed(), last)
 }
 
-// A crash can lose the member's own record of the client URLs that it has published. If the member then starts with
-// its previous URLs, it must publish them again.
+// A member changes its client URL from A to B, and crashes. Its state on disk still has A, but the log has B. If the
+// member restarts with A, it must publish A again.
 func TestPublishAfterCrash(t *testing.T) {
 	disk := engine.NewCrashableMem()
 	startAt := func(url string) *member.Member {

@@ -88,7 +88,7 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		// The error may be about a name from the resolver's search list. So ask again, in the domain that has answered.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
-			return records, fmt.Errorf("--discovery-srv=%s: %w", cfg.SRV, err)
+			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)
 		}
 	}
 	return records, nil
