@@ -74,9 +74,12 @@ func (wp *writePath) forward(fs []*forwarded) {
 	for _, f := range fs {
 		// If the caller has already given up, nothing would cancel the write at the sequencer.
 		err := f.proposal.Context().Err()
-		start := len(buf)
-		f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
-		if f.Payload = buf[start:len(buf):len(buf)]; len(f.Payload) > peer.MaxPayloadBytes {
+		if err == nil {
+			start := len(buf)
+			f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
+			f.Payload = buf[start:len(buf):len(buf)]
+		}
+		if len(f.Payload) > peer.MaxPayloadBytes {
 			err = ErrTooLargeToForward
 		}
 		if err != nil {
