@@ -71,7 +71,8 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		ids = c.IDs
 	}
 	out := cmd.OutOrStdout()
-	var bad, unchecked []string
+	var bad []string
+	unchecked := 0
 	for i, id := range ids {
 		if err := c.Damaged[id]; errors.Is(err, backup.ErrNeedsUpgrade) {
 			return err
@@ -96,12 +97,12 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 			if writeVerified(out, v); len(v.Damage) > 0 {
 				bad = append(bad, v.ID)
 			} else if v.Err != nil {
-				unchecked = append(unchecked, v.ID)
+				unchecked++
 			}
 		})
 	})
-	if err == nil && len(bad) == 0 && len(unchecked) > 0 {
-		err = fmt.Errorf("%d of %d backups could not be checked (see above)", len(unchecked), len(ids))
+	if err == nil && len(bad) == 0 && unchecked > 0 {
+		err = fmt.Errorf("%d of %d backups could not be checked (see above)", unchecked, len(ids))
 	}
 	if err != nil || len(bad) == 0 {
 		return err

@@ -42,10 +42,8 @@ func withoutTimes(text string) string {
 //	compact       compacts at the newest revision, and waits until the superseded versions are deleted
 //	run           runs the command line in the input, and shows the exit code if it is not 0
 func TestHistoryCommands(t *testing.T) {
-	at := freeAddresses(t, 2)
-	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1]).ready(t)
-	client := connect(t, nil, "http://"+at[0])
+	_, addr := startSingle(t)
+	client := connect(t, nil, "http://"+addr)
 	revision := int64(1)
 	datadriven.RunTest(t, "testdata/history.txt", func(t *testing.T, d *datadriven.TestData) string {
 		t.Helper()
@@ -74,7 +72,7 @@ func TestHistoryCommands(t *testing.T) {
 			_, err = client.Get(t.Context(), "k", clientv3.WithRev(revision-1))
 			require.ErrorContains(t, err, "compacted")
 		case "run":
-			args := append(words(d.Input), "--endpoints=http://"+at[0])
+			args := append(words(d.Input), "--endpoints=http://"+addr)
 			var out, errs bytes.Buffer
 			code := Main(t.Context(), args, nil, &out, &errs)
 			text := out.String() + errs.String()
@@ -92,10 +90,8 @@ func TestHistoryCommands(t *testing.T) {
 // If an object has aged out of the history, the commands report where the history begins.
 // They must not claim that the object never existed.
 func TestHistoryForgotten(t *testing.T) {
-	at := freeAddresses(t, 2)
-	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1], "--history=false").ready(t)
-	client := connect(t, nil, "http://"+at[0])
+	_, addr := startSingle(t, "--history=false")
+	client := connect(t, nil, "http://"+addr)
 	const key = "/registry/configmaps/shop/settings"
 	made, err := client.Put(t.Context(), key, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"settings","namespace":"shop"}}`)
 	require.NoError(t, err)
@@ -109,17 +105,15 @@ func TestHistoryForgotten(t *testing.T) {
 	require.Greater(t, gone.Header.Revision, made.Header.Revision)
 	for _, args := range [][]string{{"manifests", "cm/settings", then}, {"manifests", then}, {"versions", "cm/settings"}} {
 		var out, errs bytes.Buffer
-		require.Equal(t, 1, Main(t.Context(), append([]string{"history", "-n", "shop", "--endpoints=http://" + at[0]}, args...), nil, &out, &errs))
+		require.Equal(t, 1, Main(t.Context(), append([]string{"history", "-n", "shop", "--endpoints=http://" + addr}, args...), nil, &out, &errs))
 		require.Contains(t, errs.String(), fmt.Sprintf("this member's history begins at revision %d", last.Header.Revision), args)
 	}
 }
 
 // The commands warn if results may be incomplete because a resource's history is off.
 func TestHistoryNotKept(t *testing.T) {
-	at := freeAddresses(t, 2)
-	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1], "--history-retention=24h,secrets#0").ready(t)
-	client := connect(t, nil, "http://"+at[0])
+	_, addr := startSingle(t, "--history-retention=24h,secrets#0")
+	client := connect(t, nil, "http://"+addr)
 	for range 3 { // revisions 2 to 4
 		_, err := client.Put(t.Context(), "/registry/configmaps/shop/c", `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c","namespace":"shop"}}`)
 		require.NoError(t, err)
@@ -131,7 +125,7 @@ func TestHistoryNotKept(t *testing.T) {
 		"manifests --at=2": 1, "diff --from=2": 1, "changes --from=2": 1,
 		"manifests --at=3": 0, "manifests configmaps --at=2": 0,
 	} {
-		code, _, stderr := runMain(t, nil, words("history "+command+" -n shop --endpoints=http://"+at[0])...)
+		code, _, stderr := runMain(t, nil, words("history "+command+" -n shop --endpoints=http://"+addr)...)
 		require.Zero(t, code, stderr)
 		require.Equal(t, warnings, strings.Count(stderr, warning), "%s: %s", command, stderr)
 		require.Equal(t, warnings, strings.Count(stderr, "no history of"), "%s: %s", command, stderr)

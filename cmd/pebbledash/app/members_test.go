@@ -35,6 +35,17 @@ type process struct {
 	done chan error
 }
 
+// startSingle starts a cluster of one member with these additional flags, and waits until it is ready. It returns the
+// address for clients.
+func startSingle(t *testing.T, args ...string) (p *process, addr string) {
+	t.Helper()
+	at := freeAddresses(t, 2)
+	p = start(t, nil, append(args, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
+		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1])...)
+	p.ready(t)
+	return p, at[0]
+}
+
 // result waits until the member has exited, and returns its error.
 func (p *process) result(t *testing.T) error {
 	t.Helper()
@@ -182,11 +193,8 @@ func TestPlainTextAndTLSOnOneAddress(t *testing.T) {
 
 // Automatic compaction pauses during a CORRUPT alarm.
 func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
-	at := freeAddresses(t, 2)
-	p := start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1], "--auto-compaction-retention=1s")
-	p.ready(t)
-	client := connect(t, nil, at[0])
+	p, addr := startSingle(t, "--auto-compaction-retention=1s")
+	client := connect(t, nil, addr)
 	alarm := func(action pb.AlarmRequest_AlarmAction) {
 		_, err := pb.NewMaintenanceClient(client.ActiveConnection()).Alarm(t.Context(),
 			&pb.AlarmRequest{Action: action, MemberID: 7, Alarm: pb.AlarmType_CORRUPT})
@@ -344,18 +352,16 @@ func serveDNS(t *testing.T, service string, addresses []string, defaultRCode dns
 // Three members find each other through a discovery service, which is a member of another cluster. A fourth member
 // is refused, and so are members that share a name.
 func TestDiscoveryService(t *testing.T) {
-	at := freeAddresses(t, 2)
-	start(t, nil, "--data-dir="+t.TempDir(), "--listen-client-urls=http://"+at[0], "--advertise-client-urls=http://"+at[0],
-		"--listen-peer-urls=http://"+at[1], "--initial-advertise-peer-urls=http://"+at[1]).ready(t)
+	_, addr := startSingle(t)
 	for token, size := range map[string]string{"new": "3", "unnamed": "2"} {
-		_, err := connect(t, nil, at[0]).Put(t.Context(), "/_etcd/registry/"+token+"/_config/size", size)
+		_, err := connect(t, nil, addr).Put(t.Context(), "/_etcd/registry/"+token+"/_config/size", size)
 		require.NoError(t, err)
 	}
 
 	clients, peers := freeAddresses(t, 6), freeAddresses(t, 6)
 	member := func(i int, name, token string) *process {
 		return start(t, nil, "--name="+name, "--data-dir="+t.TempDir(),
-			"--discovery-endpoints=http://"+at[0], "--discovery-token="+token,
+			"--discovery-endpoints=http://"+addr, "--discovery-token="+token,
 			"--listen-client-urls=http://"+clients[i], "--advertise-client-urls=http://"+clients[i],
 			"--listen-peer-urls=http://"+peers[i], "--initial-advertise-peer-urls=http://"+peers[i])
 	}
