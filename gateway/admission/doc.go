@@ -1,16 +1,30 @@
 // Package admission decides whether a request may run now, must wait, or is refused (see [2] in
 // gateway/doc.go). The gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] or
-// [Ticket.Enqueue] if it has to wait, and [Visit.Leave] at the end.
+// [Ticket.Enqueue] if it has to wait, and [Visit.Leave] at the end. pkg/entrance limits connections.
+//
+// # Files
+//
+//	limiter.go            the Limiter and its configuration
+//	visit.go              one request's seats, from arrival to departure
+//	class.go              the classes, and the classification of requests
+//	resource.go           the state and counters of each resource
+//	width.go              size estimates and seat counts for lists
+//	gate.go               a set of seats with its queues
+//	flow.go               identification of clients and their flows
+//	fair.go               fair queueing with shuffle sharding
+//	ticket.go             a request's wait for seats, blocking or asynchronous
+//	handoff.go            notification of waiting requests that have received seats
+//	metrics.go, debug.go  metrics, and a debug page of gates and queues
 //
 // # Seats and queues
 //
 // A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return,
-// judged by earlier lists of the same kind (width.go). A request that finds no free seat waits in a fair queue
-// (fair.go), as in kube-apiserver. A flow consists of the requests of one client for one resource (flow.go).
+// judged by earlier lists of the same kind. A request that finds no free seat waits in a fair queue, as in
+// kube-apiserver. A flow consists of the requests of one client for one resource.
 // Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its own queues. Queues
 // are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many requests".
 //
-// While seats are free and nobody waits, a request needs only one atomic operation (gate.go). Otherwise it
+// While seats are free and nobody waits, a request needs only one atomic operation. Otherwise it
 // waits in the queues with a [Ticket], which does not need a goroutine.
 //
 // # Classes

@@ -1,19 +1,38 @@
 // Package transport is a gRPC server with its own HTTP/2 implementation. Package gateway serves the client ports with
 // it, unless --grpc-transport=grpc-go is set. A [Server] registers generated services as grpc.Server does, and gives
-// handlers the same contexts, streams, interceptors and errors. Requests other than gRPC go to an http.Handler
-// (http.go).
+// handlers the same contexts, streams, interceptors and errors. Requests other than gRPC go to an http.Handler.
+// gateway/connmux does the TLS handshake, and diverts connections that are not HTTP/2.
 //
 // # Why
 //
 // Most of the cost of a short call is overhead: goroutine wake-ups, allocations for headers, and writes to the socket.
 // Here one goroutine reads a connection and treats each read as a batch. It parses all frames, starts the calls that
 // are complete, and sends the immediate answers in one write. A header field is parsed once, when it enters the
-// connection's HPACK table, and calls with the same fields share the result (hpack.go, request.go).
+// connection's HPACK table, and calls with the same fields share the result.
 //
 //	socket ── input ──> frames ──> calls ──> handlers
 //	                    receive.go   request.go  server.go, stream.go
 //	socket <── output <── frames <── queues <── answers
 //	          send.go      encode.go   call.go
+//
+// # Files
+//
+//	server.go                       the Server: services, accept loop and workers
+//	conn.go, closing.go             a client's connection, and its graceful close
+//	input.go, socket_*.go           the read buffer, and direct access to the socket
+//	frame.go, receive.go            HTTP/2 frames, the read loop, and the start of calls
+//	hpack.go, field.go, request.go  decoding, parsing and caching of request headers
+//	upload.go                       incoming DATA frames, and turns for large uploads
+//	call.go, codec.go               a call and its answer; encoding and compression of messages
+//	context.go, deadline.go         a call's context, response metadata and deadline
+//	direct.go                       handlers that take and answer calls in batches
+//	stream.go, cork.go              streaming calls, and combined writes for many streams
+//	long_message.go                 answers that are sent while they are produced
+//	http.go                         plain HTTP requests on a gRPC connection
+//	encode.go                       encoding of response headers, trailers and statuses
+//	send.go, output.go              send queues, flow control, and the write buffer
+//	control.go, keepalive.go        settings, window updates, resets and pings
+//	bounds.go, budget.go, stall.go  connection limits, budgets for unread answers, resets of stalled calls
 //
 // # Protocol
 //

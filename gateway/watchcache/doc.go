@@ -1,6 +1,7 @@
 // Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in
 // gateway/doc.go). It also keeps the objects of listed resources, for reads. The storage calls
 // [Hub.Publish], gateway/watch_stream.go calls [Stream.Next], and reads pass through [Hub.CachingReader].
+// storage/history keeps old versions on disk, and is unrelated to the histories here.
 //
 //	applier ── Publish ──> resources           a history of events for each, and its objects
 //	                         v
@@ -25,6 +26,25 @@
 //   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
 //     dropped events that it had not read, or if the hub was overrun. The watcher reads from the window
 //     or from the store until it reaches Hub.appended, and then joins its span.
+//
+// # Files
+//
+//	hub.go                  the Hub: publication of events, and fan-out to spans
+//	event.go                an event, encoded once for all watchers
+//	window.go               the recent batches of events, in revision order
+//	span.go, index.go       watched spans, their logs, and their lookup by key
+//	stream.go               streams, their watchers, and the next delivery
+//	catchup.go              reads for watchers that are behind
+//	progress.go             progress notifications for streams and watchers
+//	previous.go             a cache of previous values, for PrevKv
+//	bulk.go                 bulk deletes, whose events are loaded on demand
+//	large.go                chunked delivery of revisions too large for memory
+//
+//	resources.go, sweep.go  the caches of all resources: reads, loading and eviction
+//	history.go              the recent events of one resource
+//	objects.go              the current keys and values of one resource
+//	recent.go               the memory limit for recent events
+//	metrics.go              metrics of the hub and of each resource
 //
 // # Invariants
 //

@@ -2,17 +2,36 @@
 // they cover. A repository is a directory, or a bucket (storage/backup/s3).
 //
 // gateway/backupclient fills a repository, and storage/member makes a data directory from it.
+// storage/snapshot owns etcd's snapshot files.
 //
 // # Terms
 //
 //   - A full backup is a Pebble checkpoint. Its files are named by their content, so backups share them.
 //   - An incremental backup is the previous backup plus an increment, which is the change set
-//     (changes.go) from that backup to this one.
+//     from that backup to this one.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
 //   - A line is one unbroken history of a cluster. Backups and segments combine only within a line. A member
 //     checks a [Mark] to confirm that its history continues a line.
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
+//
+// # Files
+//
+//	repository.go           opening of a repository, and access to its objects
+//	store.go, directory.go  the Store interface, and its implementation in a directory
+//	key.go                  encryption of objects with age
+//	manifest.go             the manifest, which describes a backup and its files
+//	create.go               creation of full and incremental backups
+//	changes*.go             format, writer and reader of change sets
+//	segment.go              names, compression and storage of segments
+//	mark.go                 identification of a revision within one line
+//
+//	catalog.go              a repository's lines, with their restorable spans and holes
+//	plan.go                 choice of the backup and segments for a moment
+//	restore*.go             restore of a checkpoint, later changes and leases
+//	scratch.go              temporary restores, for reading a backup
+//	verify.go               verification of backups and segments by trial restores
+//	retention.go, prune.go  choice of backups to keep, and removal of the rest
 //
 // # Layout
 //

@@ -9,4 +9,23 @@
 // A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter
 // are for one goroutine at a time. Pebble calls the functions of Config on its own goroutines and
 // on those of its callers.
+//
+// # Files
+//
+//	engine.go                   Open, Pebble's options, and logging of Pebble's events
+//	db.go                       the methods of an open database
+//	key.go                      layout and order of keys with version suffixes
+//	view.go, checkpoint.go      long-lived read views, and checkpoints
+//	table.go                    table format, table writer, and replacement of key ranges
+//	readonly.go                 read-only databases, and the check of all LSM levels
+//	cache.go, memory_*.go       the adaptive block cache, and release of freed memory
+//	metrics.go                  Pebble's metrics and write stalls, for Prometheus
+//
+//	fs.go                       the file system interface, and file systems for tests
+//	tablefs.go                  buffered writes to tables and blob files
+//	logfs.go, fallocate_*.go    preallocation of write-ahead logs
+//	markerfs.go                 directory syncs around changes of Pebble's marker files
+//	manifest.go, manifestfs.go  shortening of a long manifest during Open
+//	failstop.go                 the stop of a database after a fatal disk error
+//	fuse.go, guard.go           conversion of a database's fatal failures into errors
 package engine

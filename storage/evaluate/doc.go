@@ -10,9 +10,9 @@
 //
 // A MultiGroup evaluates two kinds of requests: those whose keys are in several groups (see Needs), and those
 // that involve other groups because of a lease (see ErrMultiGroup). While the affected groups are held, the
-// MultiGroup reads the states of all groups (storage/keyspace). It shares its code with Evaluator (stage.go).
+// MultiGroup reads the states of all groups (storage/keyspace).
 //
-// The same code answers reads, from the applied state at one revision.
+// The package also answers reads, from the applied state at one revision.
 //
 // An evaluation has no effect until it has succeeded. An error, or a panic, ends one request and
 // does not affect the others of its entry.
@@ -24,4 +24,20 @@
 //
 // An Evaluator and a MultiGroup are not safe for concurrent use. Read, ReadTxn and Stream may be called from
 // any goroutine at any time.
+//
+// # Files
+//
+//	request.go           the types of requests and results
+//	needs.go             the groups that a request touches
+//	evaluator.go         the Evaluator, which builds one group's entries
+//	multigroup.go        the MultiGroup, which builds effects for several groups
+//	stage.go             the evaluation steps that Evaluator and MultiGroup share
+//	run.go               single operations: puts, deletes, compactions, leases, records
+//	txn.go               transactions and their comparisons
+//	range.go             range reads, whole or streamed
+//	answer.go            the size limit of answers; the mark of repeated reads
+//	overlay.go, runs.go  unapplied changes, layered over the applied state
+//	heads.go             a cache of the metadata of recently used keys
+//	bulk.go              deletes of too many keys to list in an entry
+//	mirror.go            replay of another cluster's changes during a migration
 package evaluate

@@ -1,5 +1,6 @@
 // Package group runs one raft group (see [4] in gateway/doc.go). It orders and evaluates requests,
-// logs their effects, and applies committed entries. Only this package uses raft.
+// logs their effects, and applies committed entries. Only this package runs raft.
+// storage/raftlog owns the files of the logs, and storage/member carries the messages.
 //
 // # The life of a write
 //
@@ -18,9 +19,27 @@
 // Requests that arrive during a sync go into the next entry. So batches grow with the load, and an idle
 // member answers after one sync. If another replica leads, up to four entries may be in flight.
 //
-// If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages
-// (yield.go). A long entry is logged in pieces, and entries of other groups pass between them
-// (pieces.go).
+// If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
+// A long entry is logged in pieces, and entries of other groups pass between them.
+//
+// # Files
+//
+//	group.go, inbox.go                   the replica, its loop, and the loop's inputs
+//	proposal.go                          a caller's request and its outcome
+//	propose.go, inflight.go              epochs, evaluation into entries, and entries in flight
+//	entry.go, formats.go                 encoding and compression of entries; format levels
+//	pieces.go, placeholder.go            long entries: their pieces, and placeholders that avoid copies
+//	log.go, logwriter.go                 a group's raft log, and the writer of all logs
+//	rowlogs.go                           raft logs in Pebble, for older data directories
+//	applier.go                           application of committed entries to the state
+//	read.go                              leadership confirmation for reads (ReadIndex)
+//
+//	received.go, yield.go                checks of incoming messages; raft's work during long evaluations
+//	snapshot.go, restart.go              snapshots, log restarts, and leadership transfers
+//	lagging.go                           rules for elections and transfers with lagging replicas
+//	conf.go, stored.go                   the list of replicas, and configuration changes
+//	sole.go                              forced reduction of a group to one replica
+//	metrics.go, trace.go, raftlogger.go  metrics, request traces, and raft's log messages
 //
 // # Invariants
 //

@@ -5,11 +5,26 @@
 // fails, or its disk is full, the member continues without it.
 //
 // Client writes do not touch the history. The state holds each version until a compaction frees it. The
-// background scrub then passes the version to the history (keeper.go) before it deletes it. A scrub reads many
+// background scrub then passes the version to the history before it deletes it. A scrub reads many
 // versions at once in key order, which is also the history's order, so versions are streamed into new tables
 // without being buffered.
 //
-// storage/member joins the history with the state, which has the newer versions.
+// storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the
+// requests that name the users of changes.
+//
+// # Files
+//
+//	store.go     the Store, its opening, and its background loop
+//	limits.go    age and size limits, by class of keys
+//	row.go       slots, and the encoding of version rows
+//	keeper.go    receipt of versions from a group's scrubs
+//	run.go       writing and ingestion of new tables
+//	coverage.go  the intervals of revisions with a complete history
+//	read.go      reads of versions, and the start of a key's history
+//	trim.go      deletion of whole slots, by age or size
+//	cut.go       partial deletion of a large slot
+//	usage.go     the size of each resource's history
+//	inspect.go   read-only opening, and verification of all rows
 //
 // # Layout
 //

@@ -3,7 +3,28 @@
 //
 // It applies committed effects, serves reads at any revision that is not compacted, and deletes compacted
 // versions in the background, which is called scrubbing. storage/evaluate decides whether a request changes the
-// state, and at which revision.
+// state, and at which revision. storage/keyspace joins the states of all groups.
+//
+// # Files
+//
+//	store.go, revision.go, metrics.go     the store and its point reads; revisions, spans, counters
+//	keys.go, meta.go                      encoding of keys, versions and metadata rows
+//	effects.go, batch.go                  encoding of effects, and their application in batches
+//	staged.go, long.go                    long entries: staged pieces, and application in several batches
+//	lease.go, records.go, times.go        leases, tables of cluster data, and times of revisions
+//	bulk.go, selection.go, tombstones.go  bulk deletes, their key counts, and their deferred tombstones
+//
+//	scan.go, count.go                     range scans, and cached key counts for paged lists
+//	changes.go, walk.go                   changes in revision order, from the revision index
+//	versions.go                           all stored versions of a span, in key order
+//	scrub*.go, keep.go                    deletion of compacted versions, and their handover to the history
+//	hash.go, tail.go                      etcd's HashKV, before and after a compaction
+//
+//	export.go, ingest.go                  transfer of all rows to a replica far behind
+//	view.go, batcher.go, restore.go       export and import of versions for etcd's snapshot files
+//	delta.go                              the versions between two revisions, for incremental backups
+//	adopt.go, replay.go                   restore of a backup: its checkpoint, then later changes
+//	verify.go                             checks of all rows against the invariants
 //
 // # Layout
 //
@@ -43,7 +64,4 @@
 //
 // Reads may run concurrently with each other and with a Batch. One goroutine applies batches, and
 // one runs Scrub. Any goroutine may call WriteTombstones.
-//
-// A replica that is far behind receives the rows of another replica. export.go sends them, and ingest.go
-// replaces the state with them.
 package mvcc

@@ -1,12 +1,12 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
 // and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
 // notices. The payloads are opaque to this package. Package storage/member sends the payloads, and
-// receives other members' payloads through a Handler.
+// receives other members' payloads through a Handler. gateway/transport serves the connections of clients.
 //
 // Each member dials every other member, so each pair of members has two connections. A member sends
 // its messages, and receives the replies to its calls, over the connection that it dialed. All
 // groups share that connection. A snapshot has a connection of its own, so that it delays nothing
-// else. If member A cannot dial member B, A asks B to call back (callback.go).
+// else. If member A cannot dial member B, A asks B to call back.
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
@@ -16,8 +16,22 @@
 // A stream carries frames. A frame holds all records that were queued when the writer ran, up to
 // about a MiB. The streams run over gRPC, with TLS if the URL begins with https.
 //
-// The calls of one frame, and their replies, may also be handled as a batch, without workers
-// (async.go).
+// # Files
+//
+//	transport.go            the Transport, its configuration, and the Handler interface
+//	peer.go, dial.go        outgoing connections: dialing, pings and reconnection
+//	accept.go, refusals.go  incoming connections, and throttled logging of refusals
+//	greet.go                the greeting, which checks version, cluster and member
+//	callback.go             connections that the other member opens on request
+//	session.go, outbox.go   a stream's reader, writer and send queue
+//	frame.go, codec.go      encoding of frames and records; the pass-through gRPC codec
+//	calls.go                outgoing calls that await their replies
+//	workers.go              the goroutine pool for incoming calls
+//	async.go                calls and replies in batches, without workers
+//	ask.go                  anonymous calls by URL, as from a joining member
+//	snapshot.go             sending and receiving of snapshots
+//	errors.go               errors and their wire format
+//	metrics.go              metrics of connections, queues and snapshots
 //
 // # Invariants
 //
