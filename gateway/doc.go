@@ -17,12 +17,37 @@
 // revision is current. The read is served from [8] if its objects are in memory, and from [7] otherwise. In each
 // process, one *member.Member (storage/member) contains [4] to [7].
 //
-// # Files and packages
+// # Files
 //
-// This package implements the methods of the API (range.go, write.go, watch.go, lease.go, auth.go, ...). Each
-// checks its request (validate.go) and its caller (gateway/users), translates the request (translate.go), calls
-// the [Store], and fills the header (header.go). errors.go translates the store's errors. Three requests show
-// how the parts are joined:
+//	server.go, config.go, store.go                   the server, its configuration, and the Store interface
+//	http.go                                          HTTP on the client and metrics ports
+//	interceptor.go, unary_call.go, server_stream.go  gRPC interceptors for unary calls and streams
+//	async_call.go, call_batch.go, read_batch.go      batches of writes and of single-key reads
+//	admit.go, held_visit.go                          admission of calls, and release of their seats
+//	validate.go, overlap.go, permission.go           checks of requests and permissions
+//	translate.go, answer.go, header.go, errors.go    translation of requests, responses and errors
+//	codec.go, decode_short.go, encode*.go            protobuf decoding and encoding
+//
+//	range.go, write.go, txn.go, compact.go           the KV service
+//	long_list.go, list_part.go                       long lists, sent in parts
+//	watch*.go                                        the Watch service: streams, events, progress notifications
+//	lease.go, lock*.go, election.go                  the Lease, Lock and Election services
+//	auth.go, cluster.go                              the Auth and Cluster services
+//	maintenance.go, snapshot.go                      the Maintenance service
+//	backup*.go, history.go, search.go, migration.go  the Backup, History, Search and Migration services
+//
+//	alarms.go, quota.go, corrupt.go                  alarms, space quotas, and corruption checks
+//	records.go                                       refresh of cached cluster data
+//	stall_guard.go, copy_limit.go                    time limits for stalled clients, backups and snapshots
+//	metrics.go, tracing.go, slow.go                  metrics, traces, and the log of slow calls
+//
+// This package encodes messages with the help of gateway/pbencode; gateway/transport frames and sends them.
+// migration.go is the destination's side of a migration, which gateway/migrate drives as a client.
+//
+// # Paths of requests
+//
+// Each method of the API checks its request and its caller (gateway/users), translates the request, calls the
+// [Store], and fills the header. Three requests show how the parts are joined:
 //
 //	a put    gateway/connmux -> gateway/transport -> call_batch.go, async_call.go -> write.go -> [2] -> [3]
 //	a watch  gateway/connmux -> gateway/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]

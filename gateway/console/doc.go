@@ -3,6 +3,25 @@
 // (gateway/operators), and load nothing from other sites. They get their data from that API, from the history,
 // from gateway/search and from gateway/checkup.
 //
+// # Files
+//
+//	console.go               routes, authentication, templates, and the error page
+//	read.go                  reads of keys, with permission checks
+//	overview.go, members.go  the overview page: members, raft groups, checkup findings
+//	store.go                 the page of space usage by resource
+//	keys.go                  the page of keys and folders below a prefix
+//	object.go                the page of one object or value
+//	find.go                  the page of search results
+//	changed.go               the History page: changes between two moments
+//	history.go               the page of one key's versions, and suggested commands
+//	diff.go                  the page that compares two versions
+//	live.go                  the Live page: changes as they happen
+//	scope.go                 the selection of keys on the History and Live pages
+//	moment.go                moments and time zones in URL parameters
+//
+// The directory pages holds the templates, the style sheet and the browser script. gateway/objects supplies the
+// lines that diff.go compares, and gateway/historyclient parses moments.
+//
 // # Access
 //
 //  1. A caller has the permissions of its user in the store, as with the operators' API. Every read of

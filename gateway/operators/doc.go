@@ -2,6 +2,22 @@
 // watches and explains the cluster's members, its raft groups, the stored resources, and the versions of their
 // objects. The package is built on k8s.io/apiserver.
 //
+// # Files
+//
+//	server.go             the server, its configuration, start and stop
+//	access.go             authentication and authorization of direct callers
+//	delegation.go         authentication and authorization through kube-apiserver
+//	recheck.go            repeated access checks during a watch
+//	kinds.go              the kinds for members, raft groups and stored resources
+//	storage.go            get, list and watch for these kinds
+//	collection.go         one kind's objects in memory, with their resource versions
+//	count.go, shares.go   usage counts by resource, namespace and field manager
+//	versions.go           versions of objects: queries and pagination
+//	versionauthorizer.go  permission checks for versions of objects
+//	search.go             searches for current objects
+//
+// gateway/objects resolves kubectl's names to resources, and storage/route maps resources to their keys.
+//
 // # Access
 //
 //  1. A direct caller is a user of the store, identified by a password, a token, or a certificate's

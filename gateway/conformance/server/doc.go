@@ -11,7 +11,20 @@
 // Both programs take etcd's flags and log "ready to serve client requests". Start waits for that line, so
 // nothing here polls or sleeps. The log goes to a file.
 //
-// Invariants:
+// # Files
+//
+//	binary.go     selection and build of the program under test
+//	server.go     one member: configuration, start, restart and stop
+//	cluster.go    clusters of several members, with free ports
+//	testing.go    the body of TestMain, and members for one test
+//	temporary.go  a temporary member for Example functions
+//	program.go    child processes other than members
+//	process*.go   the child process, its signals and its exit
+//	logfile.go    the log file, and detection of the ready line
+//	logs.go       flags for short or long raft logs
+//	watchers.go   the wait for a given number of watches
+//
+// # Invariants
 //
 //  1. When Kill, Stop or a failed Start has returned, the process is gone: its
 //     ports and its data directory are free.

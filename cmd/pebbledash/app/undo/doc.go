@@ -7,10 +7,22 @@
 //	Resolve  asks kube-apiserver about the added objects, and pairs claims with their volumes
 //	Do       writes the objects
 //
-// rules.go has the rules for whole objects. owners.go and merge.go handle single fields. claims.go and
-// volumes.go handle the binding of PersistentVolumeClaims to PersistentVolumes.
+// # Files
 //
-// Invariants:
+//	plan.go                the plan, and Add's choice of an action
+//	step.go                the step and action for one object
+//	rules.go               rules for skipped objects, and warnings about risky changes
+//	owners.go              classification of field managers as people's tools or controllers
+//	merge.go               the field-by-field merge of old and current versions
+//	manifest.go            manifests for updates and recreations, and access to fields
+//	resolve.go             Resolve: live objects, dry runs, dependencies between steps
+//	claims.go, volumes.go  the binding of PersistentVolumeClaims to PersistentVolumes
+//	do.go                  Do: writes, retries, and restoration of field managers
+//	cluster.go             clients for kube-apiserver, parallel calls, waits for deletions
+//
+// gateway/objects makes an object's manifest; this package decides which of its fields to restore.
+//
+// # Invariants
 //
 //  1. Nothing is deleted.
 //  2. An object is written only if it has not changed since the plan showed it. Changes to its status do not
