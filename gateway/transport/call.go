@@ -54,8 +54,6 @@ type Call struct {
 	over     bool // the server will send nothing more
 	running  bool // a handler is running the call
 	expired  bool // the deadline has passed
-	// inLine is set while the call is in conn.line, waiting for its turn to send.
-	inLine bool
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the type uploads.
 	hasUploadTurn bool
 	// headerSent is set once the answer has begun.
@@ -80,8 +78,8 @@ type Call struct {
 	budgetElem *list.Element
 	// charge is the number of bytes that the call has taken from its budget, or is waiting to take.
 	charge int32
-	// lineAt is the call's index in conn.line.
-	lineAt int32
+	// lineElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
+	lineElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
 	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
@@ -231,7 +229,7 @@ func (s *Call) answerShort(answer any) bool {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.over || min(s.sendWindow, c.sendWindow) < MaxShort+messagePrefix || c.outputLen() >= maxOutput {
+	if s.over || min(s.sendWindow, c.sendWindow) < MaxShort+messagePrefix || !c.maySkipLineLocked() {
 		return false
 	}
 	out := c.outLocked()

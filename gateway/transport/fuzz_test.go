@@ -48,7 +48,7 @@ func FuzzConnection(f *testing.F) {
 		require.Zero(t, c.orphans)
 		require.Zero(t, c.large.active)
 		require.Zero(t, c.large.waiting.Len())
-		require.Empty(t, c.line)
+		require.Zero(t, c.line.Len())
 		c.mu.Unlock()
 		s.check(t)
 	})

@@ -135,7 +135,7 @@ func TestResetWhileWritten(t *testing.T) {
 	c := connsOf(srv)[0]
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
-		writing, waits := c.writing && len(c.line) > calls/2, c.outputLen() > 0
+		writing, waits := c.writing && c.line.Len() > calls/2, c.outputLen() > 0
 		c.mu.Unlock()
 		if writing && !waits {
 			ask() // No output is pending behind the blocked write yet, so add some.

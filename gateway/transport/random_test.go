@@ -112,16 +112,16 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.answerDropped]] = true
 		case s.uploadElem != nil:
 			waitKinds["to upload"] = true
-		case s.inLine:
+		case s.lineElem != nil:
 			lined++
-			require.Same(t, s, c.line[s.lineAt])
+			require.Same(t, s, s.lineElem.Value)
 		case s.queued > 0 && s.sendWindow <= 0:
 			waitKinds["to send"] = true
 		case s.queued > 0, s.complete && !s.running:
 			t.Fatalf("stream %d is waiting without a cause", id)
 		}
 	}
-	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.active, len(c.line)})
+	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.active, c.line.Len()})
 	require.True(t, c.large.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
 	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "calls are in line, but nothing is being sent")
 	for i := range c.budgets {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"container/list"
 	"runtime"
 	"time"
 )
@@ -61,10 +62,8 @@ type sender struct {
 	maxFrame int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line holds the calls that take turns to send. Each has queued data and an open stream window.
-	line []*Call
-	// turn is the index of the next call to send: line[turn].
-	turn int
+	// line holds the calls that take turns to send, in order. Each has queued data and an open stream window.
+	line list.List // of *Call
 	// queued is the total size of all calls' queues.
 	queued int
 
@@ -86,14 +85,23 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
+// maySkipLineLocked reports whether a call may add to the output without joining c.line. Half of each write is
+// reserved for the calls in c.line, so that new calls cannot starve them.
+func (c *conn) maySkipLineLocked() bool {
+	if c.line.Len() > 0 {
+		return c.outputLen() < maxOutput/2
+	}
+	return c.outputLen() < maxOutput
+}
+
 // sendQueueLocked sends the first few frames that are queued for a call. If data remains, the call joins
 // c.line, where calls take turns to send.
 func (c *conn) sendQueueLocked(s *Call) {
-	if s.inLine {
+	if s.lineElem != nil {
 		return
 	}
 	for range firstFrames {
-		if len(s.queue) == 0 || c.outputLen() >= maxOutput || !c.sendFrameLocked(s) {
+		if len(s.queue) == 0 || !c.maySkipLineLocked() || !c.sendFrameLocked(s) {
 			break
 		}
 	}
@@ -102,9 +110,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 
 // scheduleSendLocked adds a call to c.line if it has queued data and its stream's window is open.
 func (c *conn) scheduleSendLocked(s *Call) {
-	if len(s.queue) > 0 && !s.inLine && s.sendWindow > 0 {
-		s.inLine, s.lineAt = true, int32(len(c.line))
-		c.line = append(c.line, s)
+	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
+		s.lineElem = c.line.PushBack(s)
 	}
 }
 
@@ -144,26 +151,23 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 
 // pumpLocked sends data for the calls in c.line, round-robin, one frame at a time.
 func (c *conn) pumpLocked() {
-	for len(c.line) > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
-		if c.turn >= len(c.line) {
-			c.turn = 0
-		}
-		s := c.line[c.turn]
+	for c.line.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
+		s := c.line.Front().Value.(*Call)
 		if c.sendFrameLocked(s) && len(s.queue) > 0 && s.sendWindow > 0 {
-			c.turn++
+			c.line.MoveToBack(s.lineElem)
 			continue
 		}
-		c.unscheduleSendLocked(c.turn)
+		c.unscheduleSendLocked(s)
 		c.sentLocked(s)
 	}
 }
 
-// unscheduleSendLocked removes the call at the given index from c.line.
-func (c *conn) unscheduleSendLocked(at int) {
-	last := len(c.line) - 1
-	c.line[at].inLine, c.line[last].lineAt = false, int32(at)
-	c.line[at], c.line[last] = c.line[last], nil
-	c.line = c.line[:last]
+// unscheduleSendLocked removes a call from c.line, if it is there.
+func (c *conn) unscheduleSendLocked(s *Call) {
+	if s.lineElem != nil {
+		c.line.Remove(s.lineElem)
+		s.lineElem = nil
+	}
 }
 
 // sentLocked must be called after call s has sent data. If s.queue is now short, sentLocked wakes the blocked
@@ -190,9 +194,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
-	if s.inLine {
-		c.unscheduleSendLocked(int(s.lineAt))
-	}
+	c.unscheduleSendLocked(s)
 }
 
 // flushSoon is like flush, but first yields, so that other handlers can add their answers to the same write.

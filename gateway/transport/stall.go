@@ -23,7 +23,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		code := codeInternal // etcd's clients resume their watches after a reset with this code.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), !s.inLine && s.budget.waiting.Len() > 0
+			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.lineElem == nil && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
@@ -55,7 +55,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.inLine { // The call only awaits its turn to send, so use the connection's progress.
+	if s.lineElem != nil { // The call only awaits its turn to send, so use the connection's progress.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {

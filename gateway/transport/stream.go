@@ -47,11 +47,11 @@ func (s *Call) openStream() {
 func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.mu.Lock()
 	in.window -= paddedLen
-	in.owedWindow += paddedLen - len(p)
 	if in.err == nil {
 		in.arrived = append(in.arrived, p...)
 	}
 	ok := in.window >= 0
+	in.consumedLocked(paddedLen - len(p))
 	in.notifyAndUnlock()
 	return ok
 }
@@ -132,14 +132,18 @@ func (in *incoming) take(wait bool) error {
 	if cap(in.arrived) > 2*streamWindow {
 		in.arrived = nil
 	}
-	in.owedWindow += len(in.current) - rest
-	if in.owedWindow >= streamWindow/4 && in.err == nil {
+	in.consumedLocked(len(in.current) - rest)
+	return nil
+}
+
+// consumedLocked counts n bytes as consumed. It reopens the window once a quarter of it is consumed.
+func (in *incoming) consumedLocked(n int) {
+	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
 		in.window += in.owedWindow
 		in.call.conn.grant(in.call.id, in.owedWindow)
 		in.owedWindow = 0
 		go in.call.conn.flush() // Do not write while holding in.mu: the connection's reader needs it.
 	}
-	return nil
 }
 
 // serveStream runs the registered handler of a stream.

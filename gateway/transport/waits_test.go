@@ -320,12 +320,12 @@ func TestEndingIsLinear(t *testing.T) {
 		s.sendLocked(s.prefix[:], nil)
 		s.queue = nil // Otherwise a goroutine would free the queue, at a cost that depends on the machine's load.
 	}
-	require.Len(t, c.line, len(c.calls))
+	require.Len(t, c.calls, c.line.Len())
 	queued := sysmon.CPUTime()
 	for _, s := range c.calls {
 		c.abandon(s, io.EOF)
 	}
-	require.Empty(t, c.line)
+	require.Zero(t, c.line.Len())
 	// Ending the calls should cost about as much CPU time as queueing them. If each call had to be searched for in
 	// c.line, the cost would be over 30 times as high.
 	require.Less(t, sysmon.CPUTime()-queued, 20*(queued-began))

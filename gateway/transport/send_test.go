@@ -1,0 +1,58 @@
+package transport
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/mem"
+)
+
+// A steady arrival of short answers must not starve older calls, whether the window or the socket is the bottleneck.
+func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
+	const short = minMaxFrame / 2
+	for name, round := range map[string]func(c *conn, answer func(size int) *Call){
+		"window": func(c *conn, answer func(int) *Call) {
+			answer(short)
+			c.sendWindow += short
+		},
+		"socket": func(c *conn, answer func(int) *Call) {
+			c.sendWindow = 1 << 30
+			for range maxOutput / short { // These arrive during the previous write.
+				answer(short)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := New(Config{}).newConn(&script{}, nil)
+			c.sendWindow = 0
+			answer := func(size int) *Call {
+				s := &Call{conn: c, id: 1, sendWindow: 1 << 30, headerSent: true}
+				s.sendLocked(nil, mem.BufferSlice{mem.SliceBuffer(make([]byte, size))})
+				return s
+			}
+			old := []*Call{answer(4 * minMaxFrame)}
+			for range 5 {
+				old = append(old, answer(short))
+			}
+			require.Len(t, old, c.line.Len())
+			for range 100 {
+				round(c, answer)
+				c.pumpLocked()
+				c.out = nil
+			}
+			require.Positive(t, c.line.Len(), "the connection is not saturated")
+			for i, s := range old {
+				require.Zero(t, s.queued, "call %d", i)
+			}
+		})
+	}
+}
+
+// Frames that have only padding must not use up a stream's receive window.
+func TestPaddingIsGranted(t *testing.T) {
+	s := &Call{conn: New(Config{}).newConn(&script{}, nil), id: 1}
+	s.openStream()
+	for range 2 * streamWindow / 256 {
+		require.True(t, s.incoming.put(nil, 256))
+	}
+}
