@@ -248,7 +248,11 @@ func TestSnapshotBump(t *testing.T) {
 		require.Len(t, got.KVs, len(groupKeys)-1)
 		// Save and restore the member whose revision was bumped. The bumped revision must survive, although no row
 		// has that revision.
-		third := restored(t, save(t, again), routes)
+		file := save(t, again)
+		status, err := snapshot.ReadStatus(t.Context(), file)
+		require.NoError(t, err)
+		require.Equal(t, res.Revision, status.Revision, "etcdutl would bump from an older revision")
+		third := restored(t, file, routes)
 		sameStore(t, again, third)
 		require.Equal(t, res.Revision+1, do(t, third, &evaluate.Put{Key: []byte("k")}).Revision)
 		for _, m := range []*member.Member{m, again, third} {

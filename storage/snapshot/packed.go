@@ -37,16 +37,26 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	if err != nil {
 		return "", none, fmt.Errorf("cannot unpack the snapshot: %w", err)
 	}
-	cleanup = func() { _ = os.Remove(out.Name()) }
+	plain, cleanup = unlinkEarly(out)
 	n, err := io.Copy(out, &contextReader{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
 		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; if that size is expected, unpack the file yourself", limit)
 	}
-	if err = errors.Join(err, out.Close()); err != nil {
+	if err != nil {
 		cleanup()
 		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR for another place): %w", path, out.Name(), err)
 	}
-	return out.Name(), cleanup, nil
+	return plain, cleanup, nil
+}
+
+// unlinkEarly removes the name of a temporary file if the file can be opened through /proc instead. Then a killed
+// process leaves no copy of the store behind. cleanup closes the file, and removes the name if it still exists.
+func unlinkEarly(f *os.File) (path string, cleanup func()) {
+	path = fmt.Sprint("/proc/self/fd/", f.Fd())
+	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {
+		return path, func() { _ = f.Close() }
+	}
+	return f.Name(), func() { _, _ = f.Close(), os.Remove(f.Name()) }
 }
 
 func wrap(path string, err error) error {

@@ -6,6 +6,7 @@ import (
 	"compress/gzip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -61,6 +62,11 @@ func TestUnpack(t *testing.T) {
 				content, err := os.ReadFile(plain)
 				require.NoError(t, err)
 				require.Equal(t, "a snapshot", string(content))
+				if runtime.GOOS == "linux" {
+					left, err := os.ReadDir(unpacked)
+					require.NoError(t, err)
+					require.Empty(t, left, "a killed process would leave a file behind")
+				}
 			}
 			done()
 			left, err := os.ReadDir(unpacked)

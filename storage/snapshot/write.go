@@ -173,7 +173,7 @@ func (wr *Writer) fill(w *bolt.Writer, writeKeys func() error) error {
 
 func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 	view := wr.src.View
-	last := view.Compacted
+	var last int64
 	err := view.Versions(ctx, func(v *mvcc.Version) error {
 		last = max(last, v.Rev.Main)
 		wr.key = appendRevision(wr.key[:0], v.Rev)
