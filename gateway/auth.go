@@ -8,6 +8,8 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -56,8 +58,16 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
 }
 
+// maxNameBytes bounds the name of a user or a role. The name is a key in a snapshot file, and bbolt allows no longer key.
+const maxNameBytes = 32 << 10
+
+var errNameTooLong = status.Errorf(codes.InvalidArgument, "pebbledash: the name is longer than %d bytes", maxNameBytes)
+
 // UserAdd adds a user.
 func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
+	if len(r.Name) > maxNameBytes {
+		return nil, errNameTooLong
+	}
 	noPassword := r.Options.GetNoPassword()
 	var hash []byte
 	if !noPassword {
@@ -156,6 +166,9 @@ func (s *authServer) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRol
 
 // RoleAdd adds a role.
 func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
+	if len(r.Name) > maxNameBytes {
+		return nil, errNameTooLong
+	}
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.AddRole(r.Name) })
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/crypto/bcrypt"
@@ -202,4 +204,20 @@ func TestAuthChangeTimesOut(t *testing.T) {
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
 	_, err := pb.NewAuthClient(dial(t, addr)).RoleAdd(within(t), &pb.AuthRoleAddRequest{Name: "r"})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
+
+// A name that a snapshot file cannot hold is refused, and so is a permission above the request limit.
+func TestAuthSizeLimits(t *testing.T) {
+	const limit = 2 * maxNameBytes
+	_, addr := serve(t, Config{MaxRequestBytes: limit}, newFakeStore())
+	client, ctx := pb.NewAuthClient(dial(t, addr)), within(t)
+	for length, want := range map[int]error{maxNameBytes: nil, maxNameBytes + 1: errNameTooLong} {
+		name := strings.Repeat("n", length)
+		_, err := client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: name})
+		requireRefusal(t, want, err)
+		_, err = client.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}})
+		requireRefusal(t, want, err)
+	}
+	_, err := client.RoleGrantPermission(ctx, &pb.AuthRoleGrantPermissionRequest{Name: "r", Perm: &authpb.Permission{Key: make([]byte, limit)}})
+	requireRefusal(t, rpctypes.ErrGRPCRequestTooLarge, err)
 }
