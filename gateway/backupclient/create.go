@@ -52,7 +52,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 		}
 	}
 	cfg.AllowNoQuorum = c.onBegin == nil // See isFatal.
-	conn, err := dial.First(ctx, cfg, c.begin)
+	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil {
 		return nil, err
 	}
@@ -78,6 +78,13 @@ type creator struct {
 	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
+}
+
+// beginInTime is like begin, but gives up after beginLimit.
+func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error {
+	ctx, cancel := context.WithCancel(ctx) // The transfer needs ctx too. It ends with the context of Run.
+	_, err := callWithin(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
+	return err
 }
 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.

@@ -57,6 +57,8 @@ type Follower struct {
 	next *position
 	// restorable is true if the stored backups and segments can restore the state at Follower.next.
 	restorable bool
+	// baseID is the ID of a backup in the current backup.Line. It is valid while restorable is true.
+	baseID string
 	// end is the revision and time of the newest backup or segment in the current backup.Line.
 	end backup.Point
 	// coveredAt is the last time at which the repository was fully up to date. It has a monotonic clock reading.
@@ -170,6 +172,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	now := f.cfg.Clock.Now()
 	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.next, f.restorable, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
+	f.baseID = newest.ID
 	if !f.restorable {
 		return 0, nil
 	}
@@ -211,7 +214,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.restorable, f.backedUpAt = f.next != nil, began
+	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
 	f.markCaughtUpLocked(began)
 	f.extendLocked(m.Point())
 	return nil

@@ -25,6 +25,8 @@ const (
 	lastSegmentLimit = 5 * time.Second
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
+	// stepsPerCheck is the number of steps between two calls of checkLine.
+	stepsPerCheck = 30
 )
 
 // segmenter writes segments to the repository on behalf of a Follower.
@@ -50,8 +52,10 @@ func (s *segmenter) run(ctx context.Context) {
 	defer s.disconnect()
 	ticker := s.cfg.Clock.NewTicker(s.cfg.Interval)
 	defer ticker.Stop()
-	for {
-		s.step(ctx)
+	for n := 1; ; n++ {
+		if s.step(ctx); n%stepsPerCheck == 0 {
+			s.checkLine(ctx)
+		}
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
@@ -95,18 +99,53 @@ func (s *segmenter) step(ctx context.Context) {
 			s.metrics.revision.Set(float64(to.Revision))
 		}
 	default:
-		s.next, s.restorable = nil, false
-		s.metrics.gaps.Inc()
+		s.startOverLocked()
 		if isDiverged(err) {
 			s.cfg.Logger.Warn("the cluster was restored or replaced; starting over with a full backup", "line", from.line, "revision", from.mark.Revision)
 		} else {
 			s.cfg.Logger.Warn("the cluster compacted some changes before they were backed up; taking a new backup to "+
 				"continue after the gap", "line", from.line, "revision", from.mark.Revision)
 		}
-		select {
-		case s.backupNeeded <- struct{}{}:
-		default:
-		}
+	}
+}
+
+// startOverLocked stops storing segments, and asks for a backup.
+func (s *segmenter) startOverLocked() {
+	s.next, s.restorable = nil, false
+	s.metrics.gaps.Inc()
+	select {
+	case s.backupNeeded <- struct{}{}:
+	default:
+	}
+}
+
+// checkLine starts over if the current line has no backup left, for example after another writer's prune. Segments
+// cannot be restored without a backup. If the repository cannot be read, the next call checks again.
+func (s *segmenter) checkLine(ctx context.Context) {
+	s.mu.Lock()
+	from, baseID, restorable := s.next, s.baseID, s.restorable
+	s.mu.Unlock()
+	if !restorable {
+		return
+	}
+	if ids, err := s.repository.IDs(ctx); err != nil || slices.Contains(ids, baseID) {
+		return
+	}
+	c, err := s.repository.Catalog(ctx)
+	if err != nil {
+		return
+	}
+	other := slices.IndexFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line == from.line })
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.next != from || s.baseID != baseID: // Meanwhile a backup has begun a new line, or has finished.
+	case other >= 0:
+		s.baseID = c.Backups[other].ID
+	default:
+		s.startOverLocked()
+		s.cfg.Logger.Warn("all backups of the current line were removed; taking a new backup", "line", from.line)
 	}
 }
 

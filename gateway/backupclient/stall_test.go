@@ -7,6 +7,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
@@ -32,5 +35,20 @@ func TestSilentMember(t *testing.T) {
 		ctx, cancel = context.WithCancel(t.Context())
 		files := receiver{stream: silentStream[backuppb.CreateRequest, backuppb.CreateResponse]{done: ctx.Done()}, cancel: cancel}
 		require.ErrorIs(t, files.run(ctx, 1), errStalled)
+	})
+}
+
+// A member that never begins a backup counts as unreachable, so the next endpoint is tried.
+func TestBackupDoesNotBegin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hang := func(ctx context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		conn, err := grpc.NewClient("passthrough:///unused", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(hang))
+		require.NoError(t, err)
+		defer func() { require.NoError(t, conn.Close()) }()
+		c := creator{Options: Options{Full: true}}
+		require.Equal(t, codes.DeadlineExceeded, status.Code(c.beginInTime(t.Context(), conn)))
 	})
 }

@@ -249,6 +249,23 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
+// If a line loses all its backups, the follower takes a new backup before the next one is due.
+func TestLineIsRemoved(t *testing.T) {
+	t.Parallel()
+	member := server.Run(t, server.Config{Binary: program(t)})
+	c, dir := connect(t, clientv3.Config{}, member), t.TempDir()
+	r := Repository{program(t), []string{"--repository=" + dir}}
+	f := r.Follow(t, "--endpoints="+member.Endpoint(), "--interval=20ms", "--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0")
+	r.WaitFor(t, mustPut(t, c, "k", "before"))
+	manifests, err := filepath.Glob(filepath.Join(dir, "backups", "*.json"))
+	require.NoError(t, err)
+	require.Len(t, manifests, 1)
+	require.NoError(t, os.Remove(manifests[0]))
+	r.WaitFor(t, mustPut(t, c, "k", "after"))
+	r.Run(t, "verify")
+	require.Contains(t, f.End(t, syscall.SIGTERM), "all backups of the current line were removed")
+}
+
 // TestFullDisk checks that a follower's lag grows while the repository's disk is full, and that the follower then
 // catches up without a gap.
 func TestFullDisk(t *testing.T) {
