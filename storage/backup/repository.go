@@ -112,6 +112,9 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 // String names the repository in messages.
 func (r *Repository) String() string { return r.store.String() }
 
+// IsEncrypted reports whether the repository has a key.
+func (r *Repository) IsEncrypted() bool { return r.key != nil }
+
 // plain returns a copy of r that does not encrypt or decrypt.
 func (r *Repository) plain() *Repository { return &Repository{store: r.store, clock: r.clock} }
 

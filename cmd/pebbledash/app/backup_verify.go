@@ -108,8 +108,12 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		return err
 	}
 	slices.Sort(bad)
-	return fmt.Errorf("%d of %d backups failed the check (see above): %s; remove the damaged files, and run \"pebbledash backup create --full\"",
-		len(bad), len(ids), strings.Join(bad, ", "))
+	advice := `remove the damaged files, and run "pebbledash backup create --full"`
+	if r.IsEncrypted() {
+		// A file with another key cannot be told from a file with a damaged header.
+		advice = "first check that the key file has the keys of all writers; if it does, " + advice
+	}
+	return fmt.Errorf("%d of %d backups failed the check (see above): %s; %s", len(bad), len(ids), strings.Join(bad, ", "), advice)
 }
 
 func writeVerified(out io.Writer, v backup.Verified) {
