@@ -84,9 +84,6 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 // readVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
 // unchanged.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
-	if s.isSuspect() {
-		return rpctypes.ErrGRPCCorrupt
-	}
 	done, err := s.AcquireHistorySlot(ctx)
 	if err != nil {
 		return err
@@ -139,8 +136,11 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 }
 
 // AcquireHistorySlot waits for one of the maxHistoryReads slots for reading the history. The caller must call the
-// returned function after its read.
+// returned function after its read. A member that a CORRUPT alarm names grants no slot.
 func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
+	if s.isSuspect() {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()
 	running := s.history.running

@@ -164,7 +164,7 @@ func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 // IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
 func (s *Server) IsCorrupt() bool { return s.alarms.now.Load().corrupt }
 
-// isSuspect reports whether a CORRUPT alarm names this member. Such a member serves no keys.
+// isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
 func (s *Server) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
 
 // grpcServer is a *transport.Server or a *grpc.Server.

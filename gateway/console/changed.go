@@ -137,7 +137,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
 		if ok, err := c.hasVersions(r, p.scope, ask.From); !ok && err == nil {
-			return status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Of)
+			return cmp.Or(historyEnded(p.Head),
+				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Of))
 		}
 	}
 	args := p.arguments()

@@ -230,6 +230,19 @@ type notFound struct {
 
 func (e notFound) Unwrap() error { return e.error }
 
+// notFoundAt returns the error for a key that has no version at the moment of h.
+func notFoundAt(h *historypb.Head, key string) error {
+	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
+}
+
+// historyEnded returns an error if the history begins after the moment of h. Then a missing version proves nothing.
+func historyEnded(h *historypb.Head) error {
+	if h.From >= h.Since {
+		return nil
+	}
+	return status.Errorf(codes.NotFound, "nothing is known about that time: this member's history begins at revision %d", h.Since)
+}
+
 // badRequest marks an error in the parameters of a page.
 type badRequest struct{ error }
 

@@ -46,9 +46,11 @@ type diffPage struct {
 	// Covered is set if the page hides secret values. Reveal is set if the user has asked to see them.
 	Covered, Reveal bool
 	Note            string
-	Lacks           bool
-	Head            *historypb.Head
-	BringBack       string
+	// Cut is set if only the start of a long value is compared.
+	Cut       bool
+	Lacks     bool
+	Head      *historypb.Head
+	BringBack string
 }
 
 // Earlier returns the revision just before p.Before.
@@ -82,7 +84,7 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 		return "", nil, err
 	}
 	if p.After == nil {
-		return "", nil, notFound{errNotFoundAtMoment, p.Key}
+		return "", nil, notFoundAt(p.Head, p.Key)
 	}
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
@@ -141,7 +143,8 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
-	text, _ = textOrHexDump(v.Value)
+	text, cut := textOrHexDump(v.Value)
+	p.Cut = p.Cut || cut
 	return nil, text, isSecret
 }
 

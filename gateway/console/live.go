@@ -78,6 +78,8 @@ type changes struct {
 	Missed bool `json:"missed,omitempty"`
 	// Cut is set if some changes of the last revision are left out.
 	Cut bool `json:"cut,omitempty"`
+	// HasOlder is set if a newly opened page omits recent changes that precede the listed ones.
+	HasOlder bool `json:"-"`
 }
 
 var errEnough = errors.New("stopped reading early: enough results were found")
@@ -106,6 +108,9 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 		return answer, nil
 	case from > 0:
 		err = c.changesIn(r.Context(), &s, &answer)
+		if errors.Is(err, mvcc.ErrCompacted) {
+			answer.Changes, answer.Next = answer.Changes[:0], c.Source.Compacted()+1
+		}
 	default:
 		// The page has just been opened, so fill it with recent changes. Read backwards from the newest revision, in
 		// batches that double in size.
@@ -117,6 +122,8 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 			if older.Next <= closed { // This batch has more changes than fit in one answer.
 				if s.to == closed {
 					answer = older
+				} else {
+					answer.HasOlder = true
 				}
 				break
 			}

@@ -62,7 +62,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 			return "", nil, err
 		}
 		if v == nil {
-			return "", nil, notFound{errNotFoundAtMoment, key}
+			return "", nil, notFoundAt(p.Then.Since, key)
 		}
 		value, lease, p.Create, p.Mod, p.Version, p.Millis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
 	}

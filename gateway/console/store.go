@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -210,11 +211,8 @@ func plot(all []int64) (path string, most int64) {
 
 // keysOf returns the prefix of the keys of a stored resource.
 func (c *console) keysOf(name string) string {
-	if resource, group, ok := strings.Cut(name, "."); ok {
-		name = group + "/" + resource
-	}
-	path, err := route.PathOf(name)
-	if err != nil {
+	path, err := objects.PathOfStored(name)
+	if err != nil || name == route.OtherName {
 		return "" // An empty prefix selects all keys.
 	}
 	return c.Prefix.Join(path) + "/"

@@ -32,7 +32,7 @@ func CustomResourceOf(definition *unstructured.Unstructured, name string) (c Cus
 	names, _, _ := unstructured.NestedStringSlice(definition.Object, "spec", "names", "shortNames")
 	names = append(names, c.Plural, text("names", "singular"), strings.ToLower(text("names", "kind")))
 	name, group, grouped := strings.Cut(strings.ToLower(name), ".")
-	ok = name != "" && slices.Contains(names, name) && (!grouped || version.ReplaceAllString(group, "") == c.Group)
+	ok = name != "" && slices.Contains(names, name) && (!grouped || group == c.Group || version.ReplaceAllString(group, "") == c.Group)
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 

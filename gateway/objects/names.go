@@ -52,6 +52,15 @@ func Resource(name string) string {
 	return name
 }
 
+// PathOfStored returns the path of a resource below --etcd-prefix. The name must be exactly as the operators' API
+// reports it: a plural, optionally followed by a dot and the API group.
+func PathOfStored(name string) (string, error) {
+	if resource, group, ok := strings.Cut(name, "."); ok {
+		name = group + "/" + resource
+	}
+	return route.PathOf(name)
+}
+
 // Resources returns Kubernetes' built-in resources, indexed by their paths below kube-apiserver's --etcd-prefix.
 func Resources() map[string]schema.GroupResource {
 	all := map[string]schema.GroupResource{}

@@ -343,6 +343,18 @@ func TestResource(t *testing.T) {
 	}
 }
 
+// An API group may begin with a label that looks like an API version.
+func TestGroupLikeVersion(t *testing.T) {
+	const name = "gadgets.v2.example.com"
+	path, err := objects.PathOfStored(name)
+	require.NoError(t, err)
+	require.Equal(t, "v2.example.com/gadgets", path)
+	_, ok := objects.CustomResourceOf(&unstructured.Unstructured{Object: map[string]any{"spec": map[string]any{
+		"group": "v2.example.com", "names": map[string]any{"plural": "gadgets"},
+	}}}, name)
+	require.True(t, ok)
+}
+
 // CustomResourceOf accepts every name that kubectl accepts for a custom resource.
 func TestCustomResourceOf(t *testing.T) {
 	definition := &unstructured.Unstructured{Object: map[string]any{"spec": map[string]any{

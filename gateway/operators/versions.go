@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/apis/meta/internalversion"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -77,10 +78,10 @@ type versions struct {
 	prefix route.Prefix
 	clock  clock.Clock
 	rights *versionAuthorizer
-	// turn waits for a free slot for reading the history; see Config.AcquireHistorySlot.
-	turn    func(context.Context) (done func(), err error)
-	authors historyclient.AuthorsFunc
-	search  gateway.SearchFunc
+	// acquireSlot waits for a free slot for reading the history; see Config.AcquireHistorySlot.
+	acquireSlot func(context.Context) (done func(), err error)
+	authors     historyclient.AuthorsFunc
+	search      gateway.SearchFunc
 }
 
 var _ interface {
@@ -95,7 +96,7 @@ var _ interface {
 func newVersions(cfg *Config, r *versionAuthorizer) *versions {
 	return &versions{
 		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: r,
-		turn: cfg.AcquireHistorySlot, authors: cfg.Authors, search: cfg.Search,
+		acquireSlot: cfg.AcquireHistorySlot, authors: cfg.Authors, search: cfg.Search,
 	}
 }
 
@@ -314,7 +315,10 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	if err != nil {
 		return nil, err
 	}
-	done, err := s.turn(ctx)
+	done, err := s.acquireSlot(ctx)
+	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
+		return nil, apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")
+	}
 	if err != nil {
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}

@@ -159,7 +159,7 @@ func momentText(m *historypb.Moment) string {
 
 // version converts an ObjectVersion to the message that the History service would send.
 func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, error) {
-	path, err := route.PathOf(objects.Resource(v.Resource))
+	path, err := objects.PathOfStored(v.Resource)
 	if err != nil {
 		return nil, err
 	}

@@ -150,6 +150,14 @@ func TestConsole(t *testing.T) {
 	b.see("Restore this version")
 	b.click("Back to now", "colour: green")
 
+	// A typed date has the UTC offset of its own day. One of these two differs from today's offset.
+	call(b, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Berlin"})
+	b.click("Keys", "configmaps/")
+	for typed, want := range map[string]string{"2020-01-15 12:00": "2020-01-15T11:00:00Z", "2020-07-15": "2020-07-14T22:00:00Z"} {
+		require.Equal(t, want, get(b, chromedp.Evaluate[string](
+			`(e => (e.value = `+quoted(typed)+`, new FormData(e.form).get("at")))(document.querySelector("main [name=at]"))`)))
+	}
+
 	// The Live page shows changes as they happen, including kube-apiserver's lease renewals.
 	b.click("Live", "/registry/secrets/shop/password")
 	b.see(plantedName)

@@ -24,13 +24,13 @@ const planted = `<script>document.title="broken"</script>`
 const password = "hunter2"
 
 // startConsole starts a member that serves the console. It returns a client of the member, and the console's port.
-func startConsole(t *testing.T) (*clientv3.Client, string) {
+func startConsole(t *testing.T, flags ...string) (*clientv3.Client, string) {
 	t.Helper()
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
 	u, err := url.Parse(urls[0])
 	require.NoError(t, err)
-	s := server.Run(t, server.Config{Binary: target.Path, Args: []string{"--listen-operators-urls=http://127.0.0.1:" + u.Port(), "--console", "--bcrypt-cost=4"}})
+	s := server.Run(t, server.Config{Binary: target.Path, Args: append(flags, "--listen-operators-urls=http://127.0.0.1:"+u.Port(), "--console", "--bcrypt-cost=4")})
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Logger: zap.NewNop()})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })

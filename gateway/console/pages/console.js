@@ -138,8 +138,8 @@ const live = (table) => {
     if (!answer.ok) throw new Error(await answer.text());
     const { changes, next, missed, cut } = await answer.json();
     if (paused) return false; // Pause was pressed during the request.
-    if (missed) say("Some changes were compacted before they could be shown.");
-    else if (body.rows.length + changes.length) say("");
+    if (missed) row("", ["", "", "Some changes were compacted before they could be shown.", "", ""]);
+    if (body.rows.length + changes.length) say("");
     for (const c of changes) {
       const time = c.millis ? day(new Date(c.millis)) + " " + clock(new Date(c.millis)) : "time unknown";
       const isGone = c.kind === "deleted";
@@ -170,7 +170,17 @@ for (const e of document.querySelectorAll("time")) {
   e.title = e.textContent;
   e.textContent = day(t) + " " + clock(t);
 }
-for (const e of document.querySelectorAll("[name=zone]")) e.value = new Date().getTimezoneOffset();
+for (const e of document.querySelectorAll("[name=zone]")) {
+  e.value = new Date().getTimezoneOffset();
+  // Another day may have another offset, because of daylight saving time. So the browser converts dates.
+  e.form.addEventListener("formdata", ({ formData }) => {
+    for (const name of ["at", "from", "to"]) {
+      const [, date, time = "00:00"] = /^\s*(\d{4}-\d\d-\d\d)(?:[ T](\d\d:\d\d(?::\d\d)?))?\s*$/.exec(formData.get(name)) || [];
+      const t = new Date(date + "T" + time);
+      if (day(t) === date) formData.set(name, t.toISOString().replace(".000", ""));
+    }
+  });
+}
 
 for (const button of document.querySelectorAll("[data-copy]")) {
   if (!navigator.clipboard) break;
