@@ -3,6 +3,7 @@ package main
 import (
 	"archive/tar"
 	"bytes"
+	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"io"
@@ -92,11 +93,32 @@ func (r *release) image(p *program) error {
 	})); err != nil {
 		return err
 	}
+	if err := addDockerManifest(files, img, name); err != nil {
+		return err
+	}
 	return r.write("pebbledash-"+r.version+"-linux-"+p.arch+".oci.tar", func(f *os.File) error {
 		t := &tarWriter{Writer: tar.NewWriter(f), r: r}
 		t.tree(folder)
 		return errors.Join(t.err, t.Close())
 	})
+}
+
+// addDockerManifest adds manifest.json to an OCI layout. Docker needs that file unless it stores images in containerd.
+func addDockerManifest(files layout.Path, img v1.Image, name string) error {
+	m, err := img.Manifest()
+	if err != nil {
+		return err
+	}
+	blob := func(d v1.Descriptor) string { return "blobs/" + d.Digest.Algorithm + "/" + d.Digest.Hex }
+	entry := tarball.Descriptor{Config: blob(m.Config), RepoTags: []string{name}}
+	for _, layer := range m.Layers {
+		entry.Layers = append(entry.Layers, blob(layer))
+	}
+	content, err := json.Marshal(tarball.Manifest{entry})
+	if err != nil {
+		return err
+	}
+	return files.WriteFile("manifest.json", content, 0o644)
 }
 
 // layer builds an image layer. The callback writes the layer's files.

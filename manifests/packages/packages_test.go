@@ -19,6 +19,8 @@ import (
 	"github.com/blakesmith/ar"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/validate"
 	"github.com/stretchr/testify/require"
 )
 
@@ -206,6 +208,10 @@ func checkImage(t *testing.T, r *release, path string) {
 	require.NoError(t, err)
 	config, err := img.ConfigFile()
 	require.NoError(t, err)
+	// Docker's classic image store reads manifest.json instead of the index.
+	classic, err := tarball.ImageFromPath(path, nil)
+	require.NoError(t, err)
+	require.NoError(t, validate.Image(classic))
 
 	containerfile, err := os.ReadFile(filepath.Join(r.root, "manifests/Containerfile"))
 	require.NoError(t, err)

@@ -1,8 +1,3 @@
-apiVersion: v1
-kind: Namespace
-metadata:
-  name: pebbledash
----
 # Names for the members, which must find each other before they are ready.
 apiVersion: v1
 kind: Service

@@ -3,6 +3,7 @@ package manifests
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	certmanager "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
 	monitoringv1 "github.com/prometheus-operator/prometheus-operator/pkg/apis/monitoring/v1"
+	"github.com/stretchr/testify/require"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -254,6 +256,14 @@ func checkCertificates(all *objects) error {
 		}
 	}
 	return nil
+}
+
+// "kubectl apply -f DIR" creates objects in the order of their files' names, so the namespace must come first.
+func TestNamespaceComesFirst(t *testing.T) {
+	files, err := filepath.Glob(root + "/statefulset/*.yaml")
+	require.NoError(t, err)
+	first, _, _ := strings.Cut(read(t, files[0]), "\n---")
+	require.Contains(t, first, "kind: Namespace\n")
 }
 
 // TestStatefulSetSecrets checks that cert-manager creates every Secret that the pods mount.

@@ -17,12 +17,14 @@ case $file in
 	;;
 esac
 export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
+# set -e ignores a command that begins with "!".
+not() { ! "$@"; }
 value() { "$etcdctl" get k --print-value-only; }
 property() { systemctl show --property="$1" --value pebbledash; }
 
 # The operator starts the member, which runs as its own user.
 install "$file"
-! systemctl is-active pebbledash
+not systemctl is-active pebbledash
 echo 'ETCD_LOG_LEVEL=warn' >>/etc/pebbledash/pebbledash.env
 systemctl enable --now pebbledash
 "$etcdctl" put k v1
@@ -56,11 +58,19 @@ install "$newer"
 grep ETCD_LOG_LEVEL=warn /etc/pebbledash/pebbledash.env
 "$etcdctl" put k v2
 
+# The member opens a directory that root has restored.
+"$etcdctl" snapshot save /tmp/snapshot.db
+systemctl stop pebbledash
+rm -r /var/lib/pebbledash/data
+pebbledash snapshot restore /tmp/snapshot.db --data-dir=/var/lib/pebbledash/data
+systemctl start pebbledash
+[[ $(value) == v2 ]]
+
 # Removing the package stops the member, and keeps the data.
 remove
 [[ $(systemctl is-active pebbledash-backup) != active ]]
-! systemctl is-active pebbledash
-! "$etcdctl" --command-timeout=1s get k
+not systemctl is-active pebbledash
+not "$etcdctl" --command-timeout=1s get k
 install "$newer"
 systemctl enable --now pebbledash
 [[ $(value) == v2 ]]

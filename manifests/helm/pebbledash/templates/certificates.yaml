@@ -39,7 +39,8 @@ spec:
   "peer" (dict "ca" "-peer-ca" "usages" "server auth, client auth" "names" $hosts)
   "apiserver" (dict "ca" "-ca" "usages" "client auth" "commonName" "kube-apiserver-etcd-client") }}
 {{- if .Values.backup.follow.enabled }}
-{{- $_ := set $certificates "backup" (dict "ca" "-ca" "usages" "client auth") }}
+{{- /* With users enabled, only root may take backups. */}}
+{{- $_ := set $certificates "backup" (dict "ca" "-ca" "usages" "client auth" "commonName" "root") }}
 {{- end }}
 {{- range $for, $c := $certificates }}
 ---
