@@ -23,8 +23,8 @@
 //	http.go                                          HTTP on the client and metrics ports
 //	interceptor.go, unary_call.go, server_stream.go  gRPC interceptors for unary calls and streams
 //	async_call.go, call_batch.go, read_batch.go      batches of writes and of single-key reads
-//	admit.go, held_visit.go                          admission of calls, and release of their seats
-//	validate.go, overlap.go, permission.go           checks of requests and permissions
+//	admit.go, list_seats.go                          admission of calls, and release of their seats
+//	validate.go, txn_overlap.go, permission.go       checks of requests and permissions
 //	translate.go, answer.go, header.go, errors.go    translation of requests, responses and errors
 //	codec.go, decode_short.go, encode*.go            protobuf decoding and encoding
 //
@@ -36,10 +36,10 @@
 //	maintenance.go, snapshot.go                      the Maintenance service
 //	backup*.go, history.go, search.go, migration.go  the Backup, History, Search and Migration services
 //
-//	alarms.go, quota.go, corrupt.go                  alarms, space quotas, and corruption checks
+//	alarms.go, quota.go, corruption_check.go         alarms, space quotas, and corruption checks
 //	records.go                                       refresh of cached cluster data
 //	stall_guard.go, copy_limit.go                    time limits for stalled clients, backups and snapshots
-//	metrics.go, tracing.go, slow.go                  metrics, traces, and the log of slow calls
+//	metrics.go, tracing.go, slow_log.go              metrics, traces, and the log of slow calls
 //
 // This package encodes messages with the help of gateway/pbencode; gateway/transport frames and sends them.
 // migration.go is the destination's side of a migration, which gateway/migrate drives as a client.

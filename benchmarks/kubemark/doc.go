@@ -9,22 +9,22 @@
 //
 // # Files
 //
-//	main.go                flags, the network namespace, and the order of turns
-//	turn.go                one run of the load on one store
-//	cluster.go, tidy.go    the control plane, hollow nodes, and their cleanup
-//	store.go               the store's members and their resource usage
-//	child.go               child processes and their logs
+//	main.go                      flags, the network namespace, and the order of turns
+//	turn.go                      one run of the load on one store
+//	cluster.go, node_cleanup.go  the control plane, hollow nodes, and their cleanup
+//	store.go                     the store's members and their resource usage
+//	child.go                     child processes and their logs
 //
-//	load.go, pace.go       the clients' requests and their rates
-//	client.go, ledger.go   the kube-apiserver client, and its latencies and failures
-//	operation.go           maintenance under load: restart, replacement, growth, restore
-//	membership.go          commands for membership changes and snapshots
-//	watchers.go            measurement of pod startup time and watch lag
-//	series.go              measurements for each second of a run
+//	load.go, pace.go             the clients' requests and their rates
+//	client.go, call_stats.go     the kube-apiserver client, and its latencies and failures
+//	operation.go                 maintenance under load: restart, replacement, growth, restore
+//	membership.go                commands for membership changes and snapshots
+//	watchers.go                  measurement of pod startup time and watch lag
+//	series.go                    measurements for each second of a run
 //
-//	slo.go                 Kubernetes' SLOs and their verdicts
-//	report.go, figures.go  the text report and its summary table
-//	page.go, chart.go      the HTML page and its SVG charts
-//	about.go               the description of machine, programs and command
-//	progress.go            the status line and progress bar
+//	slo.go                       Kubernetes' SLOs and their verdicts
+//	report.go, figures.go        the text report and its summary table
+//	page.go, chart.go            the HTML page and its SVG charts
+//	machine.go                   the description of machine, programs and command
+//	progress.go                  the status line and progress bar
 package main

@@ -8,12 +8,12 @@
 //	console.go               routes, authentication, templates, and the error page
 //	read.go                  reads of keys, with permission checks
 //	overview.go, members.go  the overview page: members, raft groups, checkup findings
-//	store.go                 the page of space usage by resource
+//	usage.go                 the page of space usage by resource
 //	keys.go                  the page of keys and folders below a prefix
 //	object.go                the page of one object or value
 //	find.go                  the page of search results
 //	changed.go               the History page: changes between two moments
-//	history.go               the page of one key's versions, and suggested commands
+//	versions.go              the page of one key's versions, and suggested commands
 //	diff.go                  the page that compares two versions
 //	live.go                  the Live page: changes as they happen
 //	scope.go                 the selection of keys on the History and Live pages

@@ -23,16 +23,16 @@
 //
 // # Files
 //
-//	mirror.go    Run: configuration, retries, and the main loop
-//	cluster.go   the connection to the source or the destination
-//	spool.go     the watch of the source, and its queue on disk
-//	snapshot.go  download and replay of the source's snapshot
-//	batch.go     batches of revisions and leases for the destination
-//	gap.go       deletions in revisions that the source has compacted
-//	finish.go    Finish, Status, Abort, and the copy of users
-//	compare.go   comparison of both clusters' hashes and leases
-//	writes.go    detection of late client writes at the source
-//	space.go     the check for free space at the destination
+//	mirror.go       Run: configuration, retries, and the main loop
+//	cluster.go      the connection to the source or the destination
+//	spool.go        the watch of the source, and its queue on disk
+//	snapshot.go     download and replay of the source's snapshot
+//	batch.go        batches of revisions and leases for the destination
+//	gap.go          deletions in revisions that the source has compacted
+//	finish.go       Finish, Status, Abort, and the copy of users
+//	compare.go      comparison of both clusters' hashes and leases
+//	write_guard.go  detection of late client writes at the source
+//	space.go        the check for free space at the destination
 //
 // In the destination, gateway/migration.go accepts or refuses each batch, and storage/evaluate evaluates it as a
 // Mirror request.

@@ -1,22 +1,22 @@
 // Package objects reads the objects that kube-apiserver stores. It decodes them, compares two versions,
 // finds the field manager of a change, and makes the manifest that restores an object.
 //
-// It has no state, and all functions may be called concurrently.
+// All functions may be called concurrently.
 //
 // # Files
 //
-//	decode.go       decompression and decoding of stored values
-//	limits.go       limits on the time and memory of decoding
-//	loss.go         detection of fields that decoding drops
-//	metadata.go     fast decoding of metadata alone
-//	names.go        kubectl's names and the scopes of built-in resources
-//	crd.go          names of custom resources, and conversion of v1beta1 definitions
-//	changes.go      the changed fields between two versions
-//	diff.go         unified diffs of two versions, as YAML
-//	secret.go       redaction of the data in Secrets
-//	manager.go      the field managers that made a change
-//	lastmanager.go  fast lookup of an object's newest field manager
-//	manifest.go     manifests for kubectl apply, and their order
+//	decode.go         decompression and decoding of stored values
+//	decode_limits.go  limits on the time and memory of decoding
+//	decode_loss.go    detection of fields that decoding drops
+//	metadata.go       fast decoding of metadata alone
+//	names.go          kubectl's names and the scopes of built-in resources
+//	crd.go            names of custom resources, and conversion of v1beta1 definitions
+//	changes.go        the changed fields between two versions
+//	diff.go           unified diffs of two versions, as YAML
+//	secret.go         redaction of the data in Secrets
+//	fieldmanager.go   the field managers that made a change
+//	lastmanager.go    fast lookup of an object's newest field manager
+//	manifest.go       manifests for kubectl apply, and their order
 //
 // This package makes diffs and manifests; cmd/pebbledash/app/undo decides which fields to restore. names.go
 // resolves kubectl's names to resources; storage/route maps resources to their keys.

@@ -13,7 +13,7 @@
 //	socket ── input ──> frames ──> calls ──> handlers
 //	                    receive.go   request.go  server.go, stream.go
 //	socket <── output <── frames <── queues <── answers
-//	          send.go      encode.go   call.go
+//	          send.go      header_encode.go   call.go
 //
 // # Files
 //
@@ -25,11 +25,11 @@
 //	upload.go                       incoming DATA frames, and turns for large uploads
 //	call.go, codec.go               a call and its answer; encoding and compression of messages
 //	context.go, deadline.go         a call's context, response metadata and deadline
-//	direct.go                       handlers that take and answer calls in batches
+//	batch_handler.go                handlers that take and answer calls in batches
 //	stream.go, cork.go              streaming calls, and combined writes for many streams
 //	long_message.go                 answers that are sent while they are produced
 //	http.go                         plain HTTP requests on a gRPC connection
-//	encode.go                       encoding of response headers, trailers and statuses
+//	header_encode.go                encoding of response headers, trailers and statuses
 //	send.go, output.go              send queues, flow control, and the write buffer
 //	control.go, keepalive.go        settings, window updates, resets and pings
 //	bounds.go, budget.go, stall.go  connection limits, budgets for unread answers, resets of stalled calls

@@ -25,7 +25,7 @@ import (
 //     its stream serves other watchers. All watchers share the events until the segment leaves the
 //     window.
 //  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads the events
-//     that it needs from the store (large.go).
+//     that it needs from the store (large_revision.go).
 
 // view is a pinned read view of one revision's changes; see Source.ChangesAt.
 type view struct {

@@ -32,18 +32,18 @@
 //	hub.go                  the Hub: publication of events, and fan-out to spans
 //	event.go                an event, encoded once for all watchers
 //	window.go               the recent batches of events, in revision order
-//	span.go, index.go       watched spans, their logs, and their lookup by key
+//	span.go, span_index.go  watched spans, their logs, and their lookup by key
 //	stream.go               streams, their watchers, and the next delivery
 //	catchup.go              reads for watchers that are behind
 //	progress.go             progress notifications for streams and watchers
 //	previous.go             a cache of previous values, for PrevKv
 //	bulk.go                 bulk deletes, whose events are loaded on demand
-//	large.go                chunked delivery of revisions too large for memory
+//	large_revision.go       chunked delivery of revisions too large for memory
 //
 //	resources.go, sweep.go  the caches of all resources: reads, loading and eviction
 //	history.go              the recent events of one resource
 //	objects.go              the current keys and values of one resource
-//	recent.go               the memory limit for recent events
+//	memory_limit.go         the memory limit for recent events
 //	metrics.go              metrics of the hub and of each resource
 //
 // # Invariants

@@ -19,7 +19,7 @@
 //
 //	repository.go           opening of a repository, and access to its objects
 //	store.go, directory.go  the Store interface, and its implementation in a directory
-//	key.go                  encryption of objects with age
+//	encryption.go           encryption of objects with age
 //	manifest.go             the manifest, which describes a backup and its files
 //	create.go               creation of full and incremental backups
 //	changes*.go             format, writer and reader of change sets

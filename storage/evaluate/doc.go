@@ -27,17 +27,17 @@
 //
 // # Files
 //
-//	request.go           the types of requests and results
-//	needs.go             the groups that a request touches
-//	evaluator.go         the Evaluator, which builds one group's entries
-//	multigroup.go        the MultiGroup, which builds effects for several groups
-//	stage.go             the evaluation steps that Evaluator and MultiGroup share
-//	run.go               single operations: puts, deletes, compactions, leases, records
-//	txn.go               transactions and their comparisons
-//	range.go             range reads, whole or streamed
-//	answer.go            the size limit of answers; the mark of repeated reads
-//	overlay.go, runs.go  unapplied changes, layered over the applied state
-//	heads.go             a cache of the metadata of recently used keys
-//	bulk.go              deletes of too many keys to list in an entry
-//	mirror.go            replay of another cluster's changes during a migration
+//	request.go              the types of requests and results
+//	needs.go                the groups that a request touches
+//	evaluator.go            the Evaluator, which builds one group's entries
+//	multigroup.go           the MultiGroup, which builds effects for several groups
+//	stage.go                the evaluation steps that Evaluator and MultiGroup share
+//	ops.go                  single operations: puts, deletes, compactions, leases, records
+//	txn.go                  transactions and their comparisons
+//	range.go                range reads, whole or streamed
+//	answer_limit.go         the size limit of answers; the mark of repeated reads
+//	overlay.go, keyruns.go  unapplied changes, layered over the applied state
+//	head_cache.go           a cache of the metadata of recently used keys
+//	bulk.go                 deletes of too many keys to list in an entry
+//	mirror.go               replay of another cluster's changes during a migration
 package evaluate

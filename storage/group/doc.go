@@ -32,13 +32,13 @@
 //	log.go, logwriter.go                 a group's raft log, and the writer of all logs
 //	rowlogs.go                           raft logs in Pebble, for older data directories
 //	applier.go                           application of committed entries to the state
-//	read.go                              leadership confirmation for reads (ReadIndex)
+//	readindex.go                         leadership confirmation for reads (ReadIndex)
 //
-//	received.go, yield.go                checks of incoming messages; raft's work during long evaluations
-//	snapshot.go, restart.go              snapshots, log restarts, and leadership transfers
+//	message_check.go, yield.go           checks of incoming messages; raft's work during long evaluations
+//	snapshot.go, log_restart.go          snapshots, log restarts, and leadership transfers
 //	lagging.go                           rules for elections and transfers with lagging replicas
 //	conf.go, stored.go                   the list of replicas, and configuration changes
-//	sole.go                              forced reduction of a group to one replica
+//	force_sole.go                        forced reduction of a group to one replica
 //	metrics.go, trace.go, raftlogger.go  metrics, request traces, and raft's log messages
 //
 // # Invariants

@@ -48,7 +48,7 @@ func isPlaceholder(e *raftpb.Entry) bool {
 // resolvePlaceholders replaces the placeholders in a Ready with the real data. It must be called for every Ready.
 //
 // A Ready contains no placeholders from other members, because this member rejects any incoming message that
-// has one (received.go).
+// has one (message_check.go).
 func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return

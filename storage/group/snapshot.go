@@ -87,7 +87,7 @@ func (g *Group) restore(m *raftpb.Message) {
 }
 
 // restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
-// crash in between leaves the state ahead of the log (restart.go).
+// crash in between leaves the state ahead of the log (log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	// The snapshot's rows may lack versions below their floor revision. So the observer must start to refuse
 	// reads below the floor before the rows become visible.

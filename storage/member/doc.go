@@ -50,6 +50,19 @@
 // (observer.go) and the calls of other members (handler.go). A member gets its identity in bind.go, join.go
 // or restore.go.
 //
+// # Files outside the parts
+//
+//	member.go, metrics.go                     the Member type and its metrics
+//	identity.go, origin.go                    the IDs of member and cluster, and the cluster's initial state
+//	versionfile.go, started.go, peersfile.go  the small files of a data directory
+//	permissions.go, inspect.go                file modes of a data directory, and its read-only opening
+//	force.go                                  --force-new-cluster
+//	mirror.go                                 the state of a migration
+//	blockcache.go                             the size of Pebble's block cache
+//	progress_timeout.go                       timeouts for large deletes
+//	heldreader.go, task.go                    reads and tasks that survive a shutdown or a failed disk
+//	notifier.go                               a broadcast to waiting goroutines
+//
 // # Invariants
 //
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock

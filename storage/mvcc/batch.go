@@ -16,7 +16,7 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows receives the versions and their index rows. It is the same batch as pb, except in a long entry (long.go).
+	// rows receives the versions and their index rows. It is the same batch as pb, except in a long entry (long_entry.go).
 	rows *engine.Batch
 	long bool
 	// written counts the bytes of the long entry that are already committed.

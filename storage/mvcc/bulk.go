@@ -16,7 +16,7 @@ import (
 // replicas have the same versions before that revision, so every replica finds the same keys.
 //
 // Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are
-// written later, in small batches, while other requests are served (tombstones.go). So neither the memory use
+// written later, in small batches, while other requests are served (bulk_tombstones.go). So neither the memory use
 // nor the delay of other requests grows with the number of deleted keys.
 //
 // Two invariants hold:

@@ -7,29 +7,29 @@
 //
 // # Files
 //
-//	store.go, revision.go, metrics.go     the store and its point reads; revisions, spans, counters
-//	keys.go, meta.go                      encoding of keys, versions and metadata rows
-//	effects.go, batch.go                  encoding of effects, and their application in batches
-//	staged.go, long.go                    long entries: staged pieces, and application in several batches
-//	lease.go, records.go, times.go        leases, tables of cluster data, and times of revisions
-//	bulk.go, selection.go, tombstones.go  bulk deletes, their key counts, and their deferred tombstones
+//	store.go, revision.go, metrics.go           the store and its point reads; revisions, spans, counters
+//	keys.go, meta.go                            encoding of keys, versions and metadata rows
+//	effects.go, batch.go                        encoding of effects, and their application in batches
+//	staged.go, long_entry.go                    long entries: staged pieces, and application in several batches
+//	lease.go, records.go, times.go              leases, tables of cluster data, and times of revisions
+//	bulk.go, bulk_count.go, bulk_tombstones.go  bulk deletes, their key counts, and their deferred tombstones
 //
-//	scan.go, count.go                     range scans, and cached key counts for paged lists
-//	changes.go, walk.go                   changes in revision order, from the revision index
-//	versions.go                           all stored versions of a span, in key order
-//	scrub*.go, keep.go                    deletion of compacted versions, and their handover to the history
-//	hash.go, tail.go                      etcd's HashKV, before and after a compaction
+//	scan.go, count.go                           range scans, and cached key counts for paged lists
+//	changes.go, walk.go                         changes in revision order, from the revision index
+//	versions.go                                 all stored versions of a span, in key order
+//	scrub*.go, scrub_keeper.go                  deletion of compacted versions, and their handover to the history
+//	hash.go, hash_tail.go                       etcd's HashKV, before and after a compaction
 //
-//	export.go, ingest.go                  transfer of all rows to a replica far behind
-//	view.go, batcher.go, restore.go       export and import of versions for etcd's snapshot files
-//	delta.go                              the versions between two revisions, for incremental backups
-//	adopt.go, replay.go                   restore of a backup: its checkpoint, then later changes
-//	verify.go                             checks of all rows against the invariants
+//	export.go, ingest.go                        transfer of all rows to a replica far behind
+//	view.go, view_readahead.go, restore.go      export and import of versions for etcd's snapshot files
+//	delta.go                                    the versions between two revisions, for incremental backups
+//	backup_adopt.go, backup_replay.go           restore of a backup: its checkpoint, then later changes
+//	verify.go                                   checks of all rows against the invariants
 //
 // # Layout
 //
 // Every key begins with the group (2 bytes) and a table (1 byte); the engine's
-// version suffix is written as @main.sub (storage/engine, key.go).
+// version suffix is written as @main.sub (storage/engine/key.go).
 //
 //	table     key                         value
 //	'k' data  user key @main.sub          create, version, lease, value; empty for a tombstone
@@ -51,7 +51,7 @@
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
 //     at some applied index. The exception is a long entry, which takes several batches. The rows of a
 //     partly applied entry lie above the store's revision, and the entry is applied again after a crash
-//     (long.go). Only readers without a revision, such as LeaseKeys, can see these rows.
+//     (long_entry.go). Only readers without a revision, such as LeaseKeys, can see these rows.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to

@@ -28,7 +28,7 @@ const (
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished exists only while a long entry is partly applied (long.go). It holds the highest revision that
+	// metaUnfinished exists only while a long entry is partly applied (long_entry.go). It holds the highest revision that
 	// has been written for that entry so far, 8 bytes.
 	metaUnfinished = "unfinished"
 )

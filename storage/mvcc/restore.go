@@ -11,7 +11,7 @@ import (
 // restoreBatchBytes is the approximate size of one batch of a Restore.
 const restoreBatchBytes = 1 << 20
 
-// Restore fills the empty states of groups with the rows of a backup, before the raft logs are created. It is
+// Restore fills the empty states of groups with the rows of a snapshot file, before the raft logs are created. It is
 // not safe for concurrent use.
 //
 // Call Version for each version in revision order, Lease for each lease, and then Finish.

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// View is a consistent view of several stores at one revision, for a backup. The stores share one database.
+// View is a consistent view of several stores at one revision, for a snapshot file. The stores share one database.
 //
 // A View can be read repeatedly, but not concurrently. Until it is closed, it pins files on disk but no memtables.
 type View struct {

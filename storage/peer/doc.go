@@ -27,7 +27,7 @@
 //	frame.go, codec.go      encoding of frames and records; the pass-through gRPC codec
 //	calls.go                outgoing calls that await their replies
 //	workers.go              the goroutine pool for incoming calls
-//	async.go                calls and replies in batches, without workers
+//	call_batch.go           calls and replies in batches, without workers
 //	ask.go                  anonymous calls by URL, as from a joining member
 //	snapshot.go             sending and receiving of snapshots
 //	errors.go               errors and their wire format

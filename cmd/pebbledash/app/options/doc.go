@@ -1,4 +1,4 @@
-// Package options turns the command line and the ETCD_ variables into a [CompletedConfig]. The
+// Package options turns the command line, the ETCD_ variables or a configuration file into a [CompletedConfig]. The
 // flags have etcd's names, defaults and meanings, so a manifest for etcd works unchanged.
 //
 // Each section of flags has a file. A section adds its flags, derives missing values (Complete),
@@ -17,7 +17,7 @@
 //
 //	options.go, config.go     the list of sections, and the finished configuration
 //	args.go, env.go, file.go  single-dash flags, ETCD_ variables, and the configuration file
-//	explain.go, nearest.go    error messages and suggestions for mistyped flags
+//	explain.go, suggest.go    error messages and suggestions for mistyped flags
 //	list.go, urls.go          flag types for lists and URLs
 //
 //	member.go                 the member's name, data directory, peer listeners and raft timing
@@ -28,8 +28,8 @@
 //	watchcache.go             the watch cache and its sizes
 //	storage.go                raft log length, quota, automatic compaction, and Pebble's memory
 //	history.go                retention and size of the history
-//	checks.go                 corruption checks and etcd's feature gates
-//	security.go               TLS for clients and peers
+//	corruption.go             corruption checks and etcd's feature gates
+//	tls.go                    TLS for clients and peers
 //	auth.go                   authentication tokens and password hashing
 //	monitoring.go             metrics, profiles, the operators' API, console and audit webhook
 //	tracing.go, logging.go    traces, and the log's level, format and outputs

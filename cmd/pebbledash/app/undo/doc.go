@@ -12,13 +12,13 @@
 //	plan.go                the plan, and Add's choice of an action
 //	step.go                the step and action for one object
 //	rules.go               rules for skipped objects, and warnings about risky changes
-//	owners.go              classification of field managers as people's tools or controllers
+//	fieldmanagers.go       classification of field managers as people's tools or controllers
 //	merge.go               the field-by-field merge of old and current versions
 //	manifest.go            manifests for updates and recreations, and access to fields
 //	resolve.go             Resolve: live objects, dry runs, dependencies between steps
 //	claims.go, volumes.go  the binding of PersistentVolumeClaims to PersistentVolumes
 //	do.go                  Do: writes, retries, and restoration of field managers
-//	cluster.go             clients for kube-apiserver, parallel calls, waits for deletions
+//	apiserver.go           clients for kube-apiserver, parallel calls, waits for deletions
 //
 // gateway/objects makes an object's manifest; this package decides which of its fields to restore.
 //

@@ -131,7 +131,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written never included rows of an unfinished long entry (long.go).
+			applied.Written -= freed // Written never included rows of an unfinished long entry (long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
