@@ -36,6 +36,9 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
+	// awaitedRev is the revision that the next notification must reach. It stays fixed until then, so that newer
+	// reads cannot delay the answer for ever. Only the stream's goroutine uses it.
+	awaitedRev int64
 }
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
@@ -124,20 +127,31 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	}
 	ws.progressWanted.Store(false) // NB: reset it before the loop, or a concurrent ProgressWanted could be lost.
 	for w := range ws.progressWatches {
-		wanted := w.progress.wantedRev.Load()
-		if wanted <= w.progress.reportedRev.Load() {
-			continue
-		}
-		revision, ok := ws.events.Reached(w.watcher, wanted)
-		if !ok {
-			ws.progressWanted.Store(true)
-			continue
-		}
-		if err := ws.notify(w, revision); err != nil {
-			return err
+		// The first call may answer an older read. The second one then answers the newest read, or waits for it.
+		for range 2 {
+			if err := ws.pushProgressOf(w); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+// pushProgressOf sends w's next requested notification, if w has reached its revision.
+func (ws *watchStream) pushProgressOf(w *watch) error {
+	p := &w.progress
+	reported := p.reportedRev.Load()
+	if p.awaitedRev <= reported {
+		if p.awaitedRev = p.wantedRev.Load(); p.awaitedRev <= reported {
+			return nil
+		}
+	}
+	revision, ok := ws.events.Reached(w.watcher, p.awaitedRev)
+	if !ok {
+		ws.progressWanted.Store(true)
+		return nil
+	}
+	return ws.notify(w, revision)
 }
 
 // notify sends a progress notification to one watch.

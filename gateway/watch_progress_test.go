@@ -82,6 +82,15 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 
+	// A newer read does not delay the notification for an older one.
+	readAt(7, root)
+	expectNothing("6")
+	readAt(8, root)
+	w.store.write("/r/leases/a=4")
+	w.expect("#0@7")
+	w.store.write("/r/leases/a=5")
+	w.expect("#0@8")
+
 	// Ended watches are removed from resourceWatches.
 	enlisted := func() int {
 		w.server.resourceWatches.mu.RLock()
@@ -89,7 +98,7 @@ func TestReadPushesProgress(t *testing.T) {
 		return len(w.server.resourceWatches.byRoot)
 	}
 	w.cancel(0)
-	w.expect("#0@6 canceled")
+	w.expect("#0@8 canceled")
 	require.Equal(t, 1, enlisted())
 	w.store.hub.Close()
 	_, err := w.stream.Recv()

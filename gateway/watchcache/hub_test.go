@@ -621,6 +621,23 @@ func TestPreviousValues(t *testing.T) {
 	require.LessOrEqual(t, len(p.young)+len(p.old), 4)
 }
 
+// A hub that lags behind the store must answer an older request, although a newer one is pending.
+func TestProgressOfLaggingHub(t *testing.T) {
+	r := newRig(t, Config{})
+	s := r.hub.NewStream()
+	r.add(s, "a", "", 0)
+	r.put("other=2")
+	s.RequestProgress()
+	require.Empty(t, r.drain(s))
+	r.pass()
+	r.put("other=3")
+	s.RequestProgress()
+	require.Equal(t, []string{"progress 2"}, r.drain(s))
+	r.pass()
+	<-s.Wake()
+	require.Equal(t, []string{"progress 3"}, r.drain(s))
+}
+
 func TestProgress(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()

@@ -1,5 +1,7 @@
 package watchcache
 
+import "cmp"
+
 // Progress at revision R tells a client that all watchers of the stream have received everything up to R. The
 // client may resume from R. So R must be below every event that a watcher still lacks. It must also be at least
 // the highest revision that the client has seen (Stream.maxShown).
@@ -10,14 +12,14 @@ package watchcache
 // this example at 15. No watcher receives anything above the barrier until all watchers have reached it. That
 // happens quickly, unless a watcher is behind.
 
-// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests share one
-// answer. As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a
-// future revision.
+// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests may share an
+// answer, but a newer request never delays an older one. As in etcd, the request is dropped if the stream has no
+// watchers, or if a watcher starts at a future revision.
 func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
 	if s.allBegun(need) {
-		s.minProgress = max(s.minProgress, need)
+		s.minProgress, s.lastRequested = cmp.Or(s.minProgress, need), max(s.lastRequested, need)
 		s.newRequest = true
 	}
 }
@@ -93,8 +95,12 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	s.minProgress, s.barrier = 0, 0
+	if s.lastRequested > reached {
+		s.minProgress = s.lastRequested
+	}
 	if !s.allBegun(reached) {
-		return false // A watcher was added after the request, and starts above the reached revision.
+		// A watcher was added after the request, and starts above the reached revision. Go on with the newest request.
+		return s.maybeProgress(d)
 	}
 	s.maxShown = reached
 	*d = Delivery{Revision: reached}

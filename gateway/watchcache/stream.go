@@ -138,6 +138,9 @@ type Stream struct {
 	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
 	// request is pending.
 	minProgress int64
+	// lastRequested is the revision of the newest progress request. If it is above minProgress, that request may need
+	// an answer of its own.
+	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
 	// barrier, if not 0, is a revision at which each watcher waits for the others. When all have reached it, progress
