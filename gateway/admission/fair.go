@@ -18,6 +18,9 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
+	// maxDurationEstimate bounds the charge in advance. After a stall, fairQueues.guess is far too high, and new
+	// requests would be queued behind charges that are soon refunded.
+	maxDurationEstimate = 20 * time.Millisecond
 )
 
 var dealer = func() *shufflesharding.Dealer {
@@ -127,9 +130,9 @@ func (f *fairQueues) first() *waiter {
 // dispatch removes w, the next request, from its queue, and charges the queue for it.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
-	f.now = max(f.now, q.start)
+	f.now = q.start // NB: this may lower f.now, after refunds of estimates that were too high.
 	f.remove(w)
-	w.turn = queueCharge{queue: q, charged: time.Duration(w.seats) * f.guess, began: at}
+	w.turn = queueCharge{queue: q, charged: time.Duration(w.seats) * min(f.guess, maxDurationEstimate), began: at}
 	q.executing++
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)

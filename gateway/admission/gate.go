@@ -10,8 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// maxWaitingBytes bounds the total size of the requests that wait at one gate.
-const maxWaitingBytes = 64 << 20
+const (
+	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
+	maxWaitingBytes = 64 << 20
+	// reservedBytes is the part of maxWaitingBytes that only the first request of a queue may use. So a flood of
+	// large requests leaves room for other flows.
+	reservedBytes = 16 << 20
+)
 
 // A gate has a number of seats, and fair queues for them.
 //
@@ -115,21 +120,33 @@ type arrival struct {
 // enqueue queues a request, and adds its size to waitingBytes. If the request is refused, enqueue returns the reason.
 // The result "admitted" means only that the request was not refused: it may still be waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
-	if g.waitingBytes.Add(a.bytes) > maxWaitingBytes && a.bytes > 0 {
-		g.waitingBytes.Add(-a.bytes)
-		g.rejected.Add(1)
-		return bytesFull
-	}
 	g.state.Add(oneWaiting)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.fair.push(w, a.flow) {
-		g.waitingBytes.Add(-a.bytes)
+	why := g.pushLocked(w, a)
+	if why != admitted {
 		g.giveUpLocked(h)
 		g.rejected.Add(1)
+		return why
+	}
+	g.waitingBytes.Add(a.bytes)
+	g.seatLocked(g.clock.Now(), h)
+	return admitted
+}
+
+// pushLocked adds w to a queue, or returns the bound that w would exceed.
+func (g *gate) pushLocked(w *waiter, a *arrival) reason {
+	if !g.fair.push(w, a.flow) {
 		return queueFull
 	}
-	g.seatLocked(g.clock.Now(), h)
+	room := maxWaitingBytes - g.waitingBytes.Load()
+	if w.prev != nil {
+		room -= reservedBytes
+	}
+	if a.bytes > max(room, 0) {
+		g.fair.remove(w)
+		return bytesFull
+	}
 	return admitted
 }
 

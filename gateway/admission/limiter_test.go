@@ -338,6 +338,70 @@ func TestFairTime(t *testing.T) {
 	})
 }
 
+// After a stall the estimate of a request's duration is far too high. A flooding client gets the excess charge back,
+// but must not overtake other clients.
+func TestFairAfterStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimiter(t, Config{MaxMutatingInflight: 200, MaxWait: time.Hour})
+		clients := disjointClients(t.Context(), l, "pods")
+		const took = 10 * time.Millisecond
+		var stall, stop atomic.Bool
+		var all sync.WaitGroup
+		for range 900 {
+			all.Go(func() {
+				for !stop.Load() {
+					require.NoError(t, serve(clients[0], l, put("/registry/pods/a"), func() {
+						if pass(took); stall.Load() {
+							pass(3 * time.Second)
+						}
+					}))
+				}
+			})
+		}
+		pass(10*took + took/2)
+		stall.Store(true)
+		pass(time.Second)
+		stall.Store(false)
+		pass(2*time.Second + took) // The stalled requests have just finished.
+		var longest time.Duration
+		for range 20 {
+			began := clock.Real{}.Now()
+			require.NoError(t, serve(clients[1], l, put("/registry/pods/a"), func() { pass(took) }))
+			longest = max(longest, time.Since(began))
+		}
+		stop.Store(true)
+		all.Wait()
+		require.LessOrEqual(t, longest, 8*took)
+	})
+}
+
+// A flood of large requests leaves room in the queues for other clients.
+func TestFairBytes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLimiter(t, Config{MaxInflight: 8, MaxMutatingInflight: 8, MaxWait: time.Hour})
+		clients := disjointClients(t.Context(), l, "pods")
+		release := fill(t, l)
+		big := put("/registry/pods/a")
+		big.Value = make([]byte, 1<<20)
+		var refused [2]atomic.Int64
+		var all sync.WaitGroup
+		for i, requests := range []int{100, 1} {
+			for range requests {
+				all.Go(func() {
+					if serve(clients[i], l, big, func() {}) != nil {
+						refused[i].Add(1)
+					}
+				})
+			}
+			synctest.Wait()
+		}
+		release()
+		all.Wait()
+		require.Positive(t, refused[0].Load(), "the flood did not fill the queues")
+		require.Zero(t, refused[1].Load())
+	})
+}
+
 // fill takes all seats of reads and writes, until the returned function is called.
 func fill(t *testing.T, l *Limiter) (release func()) {
 	t.Helper()
