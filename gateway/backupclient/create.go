@@ -83,7 +83,7 @@ type creator struct {
 // beginInTime is like begin, but gives up after beginLimit.
 func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithCancel(ctx) // The transfer needs ctx too. It ends with the context of Run.
-	_, err := callWithin(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
+	_, err := dial.Within(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
 	return err
 }
 

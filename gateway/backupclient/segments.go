@@ -167,7 +167,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	}
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, s.token))
 	defer cancel()
-	changes, err := callWithin(headLimit, errNoHead, func() (*changeStream, error) {
+	changes, err := dial.Within(headLimit, errNoHead, func() (*changeStream, error) {
 		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
 	}, cancel)
 	if err != nil {

@@ -94,12 +94,27 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	return newCluster(conn), nil
 }
 
-// maxTimeouts is how many times a call may time out before the attempt fails.
-const maxTimeouts = 6
+const (
+	// maxTimeouts is how many times a call may time out before the attempt fails.
+	maxTimeouts = 6
+	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
+	answerLimit = 2 * time.Minute
+	// scanLimit replaces answerLimit if the member must read its whole store before it answers.
+	scanLimit = 30 * time.Minute
+)
 
-// retryOnTimeout is an interceptor that retries calls that time out at a busy member. All calls of a migration are safe
-// to repeat.
+// errSilent is transient, so the next attempt uses another member.
+var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
+
+// retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
+// calls of a migration are safe to repeat.
 func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+	limit := answerLimit
+	if method == pb.Maintenance_HashKV_FullMethodName || method == pb.Maintenance_Hash_FullMethodName {
+		limit = scanLimit
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	// A retry is cheaper than failing the migration attempt. A failed attempt discards the spool, and may require
 	// a new snapshot.
 	for n := 1; ; n++ {

@@ -28,7 +28,7 @@
 //	spool.go        the watch of the source, and its queue on disk
 //	snapshot.go     download and replay of the source's snapshot
 //	batch.go        batches of revisions and leases for the destination
-//	gap.go          deletions in revisions that the source has compacted
+//	gap.go          reconstruction of deletions lost to the source's compaction
 //	finish.go       Finish, Status, Abort, and the copy of users
 //	compare.go      comparison of both clusters' hashes and leases
 //	write_guard.go  detection of late client writes at the source

@@ -246,25 +246,51 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns the destination's progress. It sends one request to the first URL, and does not retry. An
-// error from the server is a gRPC status error. Its code is Unimplemented if the server is not Pebbledash.
+// Status returns the destination's progress. It asks each URL at most once. An error from the server is a gRPC
+// status error. Its code is Unimplemented if the server is not Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
-	c, err := connect(ctx, to, 0)
-	if err != nil {
-		return nil, err
+	c, st, err := firstAnswering(ctx, to)
+	if err == nil {
+		c.close()
 	}
-	defer c.close()
-	return c.migration.Status(ctx, &migrationpb.StatusRequest{})
+	return st, err
 }
 
 // Abort abandons a migration. It returns the same errors as Status. It also returns FailedPrecondition if no
 // migration is running.
 func Abort(ctx context.Context, to Endpoint) error {
-	c, err := connect(ctx, to, 0)
+	c, _, err := firstAnswering(ctx, to)
 	if err != nil {
 		return err
 	}
 	defer c.close()
 	_, err = c.migration.Abort(ctx, &migrationpb.AbortRequest{})
 	return err
+}
+
+// firstAnswering connects to the first member that reports its status. Each member but the last gets memberTimeout.
+func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
+	for n := range len(e.URLs) - 1 {
+		bounded, cancel := context.WithTimeout(ctx, memberTimeout)
+		c, st, err := askStatus(bounded, e, n)
+		cancel()
+		if err == nil || !isTransient(err) {
+			return c, st, err
+		}
+	}
+	return askStatus(ctx, e, len(e.URLs)-1)
+}
+
+// askStatus connects to the nth member, and returns the connection and the member's status.
+func askStatus(ctx context.Context, e Endpoint, n int) (*cluster, *migrationpb.StatusResponse, error) {
+	c, err := connect(ctx, e, n)
+	if err != nil {
+		return nil, nil, err
+	}
+	st, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
+	if err != nil {
+		c.close()
+		return nil, nil, err
+	}
+	return c, st, nil
 }

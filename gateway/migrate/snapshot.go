@@ -14,6 +14,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
@@ -70,6 +71,8 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snap
 
 // fetch downloads a snapshot of the source. The file appears at path only when it is complete.
 func (m *mirror) fetch(ctx context.Context, path string) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	stream, err := m.src.maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
@@ -85,9 +88,9 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 		}
 	}()
 	var came int64
-	for err == nil {
+	for limit := scanLimit; err == nil; limit = answerLimit {
 		var r *pb.SnapshotResponse
-		if r, err = stream.Recv(); err != nil {
+		if r, err = dial.Within(limit, errSilent, stream.Recv, cancel); err != nil {
 			break
 		}
 		_, err = file.Write(r.Blob)

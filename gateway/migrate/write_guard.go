@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
 // Lease expiries at the source do not count as client writes, because leases keep expiring for an hour after
@@ -72,7 +74,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	}
 	leaseEnded := map[int64]bool{0: false}
 	for counted := revision; revision < found.head; {
-		r, err := w.Recv()
+		r, err := dial.Within(answerLimit, errSilent, w.Recv, cancel)
 		if err = errors.Join(err, watchEnded(r)); err != nil {
 			return found, err
 		}

@@ -169,7 +169,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 	return cmd
 }
 
-// askTimeout is the timeout of "migrate status" and "migrate abort".
+// askTimeout is the timeout of "migrate status" and "migrate abort", for each URL.
 const askTimeout = 10 * time.Second
 
 // newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.
@@ -183,7 +183,7 @@ func newMigrateRequestCommand(use, short string, request func(context.Context, m
 		if err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout)
+		ctx, cancel := context.WithTimeout(cmd.Context(), askTimeout*time.Duration(max(len(e.URLs), 1)))
 		defer cancel()
 		text, err := request(ctx, e)
 		if err != nil {

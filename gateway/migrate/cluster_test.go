@@ -1,0 +1,75 @@
+package migrate
+
+import (
+	"context"
+	"net"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/ports"
+)
+
+// hungMember accepts a request for a snapshot, and sends nothing.
+type hungMember struct {
+	pb.MaintenanceClient
+	grpc.ClientStream
+	done <-chan struct{}
+}
+
+func (h hungMember) Snapshot(ctx context.Context, _ *pb.SnapshotRequest, _ ...grpc.CallOption) (pb.Maintenance_SnapshotClient, error) {
+	return hungMember{done: ctx.Done()}, nil
+}
+
+func (h hungMember) Recv() (*pb.SnapshotResponse, error) {
+	<-h.done
+	return nil, context.Canceled
+}
+
+// Calls to a member whose disk hangs fail with a transient error, so that the next member is tried.
+func TestHungMember(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "snapshot")
+	synctest.Test(t, func(t *testing.T) {
+		hang := func(ctx context.Context, _ string, _, _ any, _ *grpc.ClientConn, _ ...grpc.CallOption) error {
+			<-ctx.Done()
+			return status.FromContextError(ctx.Err()).Err()
+		}
+		for method, limit := range map[string]time.Duration{pb.KV_Range_FullMethodName: answerLimit, pb.Maintenance_HashKV_FullMethodName: scanLimit} {
+			began := clock.Real{}.Now()
+			require.True(t, isTransient(retryOnTimeout(t.Context(), method, nil, nil, nil, hang)))
+			require.Equal(t, limit, time.Since(began))
+		}
+		m := mirror{src: &cluster{maintenance: hungMember{}}}
+		require.True(t, isTransient(m.fetch(t.Context(), path)))
+	})
+}
+
+type runningMigration struct {
+	migrationpb.UnimplementedMigrationServer
+}
+
+func (runningMigration) Status(context.Context, *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
+	return &migrationpb.StatusResponse{On: true}, nil
+}
+
+func TestStatusSkipsStoppedMember(t *testing.T) {
+	addresses, err := ports.Free(2)
+	require.NoError(t, err)
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", addresses[1])
+	require.NoError(t, err)
+	s := grpc.NewServer()
+	migrationpb.RegisterMigrationServer(s, runningMigration{})
+	go func() { _ = s.Serve(l) }()
+	defer s.Stop()
+	st, err := Status(t.Context(), Endpoint{URLs: []string{"http://" + addresses[0], "http://" + addresses[1]}})
+	require.NoError(t, err)
+	require.True(t, st.On)
+}
