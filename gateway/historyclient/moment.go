@@ -16,7 +16,7 @@ const MomentHelp = `now, "10 minutes ago", 90m, 14:05, "2026-12-01 14:05", 2026-
 
 // momentUnits maps the names of time units to their durations.
 var momentUnits = map[string]time.Duration{
-	"s": time.Second, "sec": time.Second, "second": time.Second,
+	"ms": time.Millisecond, "s": time.Second, "sec": time.Second, "second": time.Second,
 	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
 	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour,
 }
@@ -32,7 +32,10 @@ func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 		// Represent "now" by a time that is later than any member's clock.
 		return &historypb.Moment{At: &historypb.Moment_Time{Time: 1 << 52}}, nil
 	}
-	if rev, err := strconv.ParseInt(text, 10, 64); err == nil && rev > 0 {
+	if rev, err := strconv.ParseInt(text, 10, 64); err == nil {
+		if rev < 1 {
+			return nil, fmt.Errorf("%q is not a revision; the first revision is 1", text)
+		}
 		return &historypb.Moment{At: &historypb.Moment_Revision{Revision: rev}}, nil
 	}
 	at, ok := parseAgo(text, now)
@@ -93,12 +96,12 @@ var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 // parseClockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().
 func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	if m := zone.FindStringSubmatchIndex(text); m != nil {
-		offset, err := time.Parse("-0700", strings.Replace(text[m[4]:], ":", "", 1))
+		offset, err := time.Parse("-0700", strings.NewReplacer(":", "", "Z", "+0000", "UTC", "+0000", "GMT", "+0000").Replace(text[m[4]:]))
 		if err != nil {
-			now = now.UTC()
-		} else {
-			now = now.In(offset.Location())
+			return now, false
 		}
+		_, seconds := offset.Zone()
+		now = now.In(time.FixedZone("", seconds))
 		text = text[:m[3]]
 	}
 	for _, layout := range []string{time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
@@ -111,16 +114,22 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 		return at, at.Location() == now.Location() || at.Location() == time.UTC
 	}
 	for _, layout := range []string{"15:04", time.TimeOnly} {
-		at, err := time.ParseInLocation(layout, text, now.Location())
-		if err != nil {
-			continue
+		if at, err := time.Parse(layout, text); err == nil {
+			return lastTimeOfDay(at, now), true
 		}
-		year, month, day := now.Date()
-		at = time.Date(year, month, day, at.Hour(), at.Minute(), at.Second(), 0, now.Location())
-		if at.After(now) {
-			at = at.AddDate(0, 0, -1)
-		}
-		return at, true
 	}
 	return now, false
+}
+
+// lastTimeOfDay returns the latest time up to now at which the local clock showed reading's hour, minute and second.
+func lastTimeOfDay(reading, now time.Time) time.Time {
+	for year, month, day := now.Date(); ; day-- {
+		at := time.Date(year, month, day, reading.Hour(), reading.Minute(), reading.Second(), 0, now.Location())
+		// When daylight saving time ends, an hour repeats. time.Date may return either occurrence.
+		for _, other := range []time.Time{at.Add(time.Hour), at, at.Add(-time.Hour)} {
+			if other.Hour() == at.Hour() && other.Minute() == at.Minute() && !other.After(now) {
+				return other
+			}
+		}
+	}
 }

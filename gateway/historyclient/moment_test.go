@@ -3,6 +3,7 @@ package historyclient_test
 import (
 	"testing"
 	"time"
+	_ "time/tzdata"
 
 	"github.com/stretchr/testify/require"
 
@@ -37,9 +38,31 @@ func TestParseMoment(t *testing.T) {
 	m, err = historyclient.ParseMoment("", now)
 	require.NoError(t, err)
 	require.Nil(t, m)
-	for _, bad := range []string{"-5", "ago", "yesterday", "-10m", "10 parsecs", "99999999999999999999d", "25:00", "1960-01-01", "2026-12-02", "2147483647 weeks", "Tue Dec  1 12:05:00 XYZ 2026", "12:05 XYZ", "1.2.3 hours", ". h", "hours"} {
+	for _, bad := range []string{"0", "14:05 +30:00", "-5", "ago", "yesterday", "-10m", "10 parsecs", "99999999999999999999d", "25:00", "1960-01-01", "2026-12-02", "2147483647 weeks", "Tue Dec  1 12:05:00 XYZ 2026", "12:05 XYZ", "1.2.3 hours", ". h", "hours"} {
 		_, err := historyclient.ParseMoment(bad, now)
 		require.Error(t, err, bad)
+	}
+}
+
+func TestMilliseconds(t *testing.T) {
+	m, err := historyclient.ParseMoment("500 ms ago", time.UnixMilli(1e12))
+	require.NoError(t, err)
+	require.Equal(t, int64(1e12-500), m.GetTime())
+}
+
+// A time of day in the hour that repeats at the end of daylight saving time means its latest occurrence.
+func TestRepeatedHour(t *testing.T) {
+	for name, repeatsAt := range map[string]time.Time{
+		"Europe/Berlin":    time.Date(2026, 10, 25, 1, 0, 0, 0, time.UTC),
+		"America/New_York": time.Date(2026, 11, 1, 6, 0, 0, 0, time.UTC),
+	} {
+		zone, err := time.LoadLocation(name)
+		require.NoError(t, err)
+		for _, want := range []time.Time{repeatsAt.Add(-30 * time.Minute), repeatsAt.Add(30 * time.Minute)} {
+			m, err := historyclient.ParseMoment(want.In(zone).Format("15:04"), want.Add(15*time.Minute).In(zone))
+			require.NoError(t, err)
+			require.Equal(t, want.UnixMilli(), m.GetTime(), name)
+		}
 	}
 }
 

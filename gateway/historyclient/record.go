@@ -72,6 +72,8 @@ func (p *Describer) Describe(v *historypb.Version) *Record {
 	if p.Authors != nil {
 		r.Authors = p.Authors(p.last, v)
 	}
+	// After a gap in the history, the difference to the last version would include other users' changes.
+	isGap := v.CreateRevision != p.last.GetCreateRevision() || v.Version > p.last.GetVersion()+1
 	p.last = v
 	if v.Time > 0 {
 		at := time.UnixMilli(v.Time).UTC()
@@ -82,7 +84,7 @@ func (p *Describer) Describe(v *historypb.Version) *Record {
 		p.Object, p.lastKnown = nil, true
 		return r
 	}
-	before, known := p.Object, p.lastKnown
+	before, known := p.Object, p.lastKnown && !isGap
 	obj, err := objects.Decode(v.Value)
 	p.Object, p.lastKnown = obj, err == nil
 	if v.Version == 1 {

@@ -1,0 +1,30 @@
+package historyclient_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+)
+
+// A version after a gap in the history must not be credited with the changes of the missing versions.
+func TestDescribeAfterGap(t *testing.T) {
+	var d historyclient.Describer
+	for i, tc := range []struct {
+		create, version int64
+		want            string
+	}{
+		{2, 1, "created"},
+		{2, 2, "data.a: 0 → 1"},
+		{2, 4, "the previous version is unknown"},
+		{2, 5, "data.a: 2 → 3"},
+		{9, 2, "the previous version is unknown"},
+	} {
+		value := fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"},"data":{"a":%d}}`, i)
+		r := d.Describe(&historypb.Version{Key: []byte("k"), Value: value, CreateRevision: tc.create, Version: tc.version})
+		require.Contains(t, r.Summary(), tc.want, "version %d", i)
+	}
+}
