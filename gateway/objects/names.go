@@ -86,6 +86,18 @@ func IsBuiltin(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
+// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is off by
+// default, so its name usually means a custom resource.
+func IsExperimental(path string) bool {
+	r, ok := Resources()[path]
+	for kind := range scheme.Scheme.AllKnownTypes() {
+		if plural, _ := meta.UnsafeGuessKindToResource(kind); plural.GroupResource() == r && kind.Version == "v1" {
+			return false
+		}
+	}
+	return ok
+}
+
 // clusterWide lists the paths, below kube-apiserver's --etcd-prefix, of the built-in resources that are not
 // namespaced.
 var clusterWide = []string{

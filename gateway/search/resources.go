@@ -73,7 +73,7 @@ func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]),
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
 // fails with NotFound if the caller can see no such resource.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	if path, ok := builtinPath(name); ok {
+	if path, ok := builtinPath(name); ok && !objects.IsExperimental(path) {
 		return []string{path}, nil
 	}
 	var paths []string
@@ -86,12 +86,16 @@ func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) 
 
 // resources implements Resources. The caller must hold a search slot (see withSlot).
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	if path, ok := builtinPath(name); ok {
+	path, isBuiltin := builtinPath(name)
+	if isBuiltin && !objects.IsExperimental(path) {
 		return []string{path}, nil
 	}
 	paths, err := s.storedPaths(ctx, name, visible)
 	if err == nil && len(paths) == 0 {
 		paths, err = s.customPaths(ctx, name, visible)
+	}
+	if err == nil && len(paths) == 0 && isBuiltin {
+		paths = []string{path}
 	}
 	if err == nil && len(paths) == 0 {
 		err = status.Errorf(codes.NotFound, "no such resource: %q", name)

@@ -146,6 +146,16 @@ func TestFind(t *testing.T) {
 	}
 }
 
+// Kubernetes has an experimental resource "workloads". It must not hide a custom resource of that name.
+func TestNameOfExperimentalResource(t *testing.T) {
+	s, r := newStore(t), &searchpb.FindRequest{Query: "kind:workloads"}
+	_, got := find(t, s, r, everything)
+	require.Empty(t, got)
+	s.values["/registry/example.com/workloads/shop/w"] = `{"kind":"Workload","metadata":{}}`
+	_, got = find(t, s, r, everything)
+	require.Equal(t, "example.com/workloads/shop/w", got)
+}
+
 func TestCountsAndPages(t *testing.T) {
 	s := newStore(t)
 	found, got := find(t, s, &searchpb.FindRequest{Query: "kind:pods", Limit: 1, After: []byte("/registry/pods/bank/web-2")}, everything)
