@@ -96,7 +96,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	}
 	chosen := fields.Set{}
 	for name, value := range map[string]string{
-		v1alpha1.FieldResource: t.resource, v1alpha1.FieldObjectName: t.object,
+		v1alpha1.FieldResource: k.resourceOf(t), v1alpha1.FieldObjectName: t.object,
 		v1alpha1.FieldFrom: momentText(from), v1alpha1.FieldTo: momentText(to),
 	} {
 		if value != "" {
@@ -110,7 +110,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	for first := true; first || options.Continue != ""; first = false {
 		var list v1alpha1.ObjectVersionList
 		err := k.client.Get().NamespaceIfScoped(t.kubeNamespace, t.kubeNamespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
-		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) {
+		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !strings.Contains(err.Error(), "CORRUPT") {
 			return fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
@@ -133,6 +133,17 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		options.Continue = list.Continue
 	}
 	return nil
+}
+
+// resourceOf returns the name of t's resource for a field selector. The server would mistake the v2 in
+// widgets.v2.example.com for an API version, and drop it. So resourceOf returns widgets.v1.v2.example.com.
+func (k *kubeHistory) resourceOf(t *target) string {
+	exact, err := objects.PathOfStored(t.resource)
+	parsed, _ := route.PathOf(objects.Resource(t.resource))
+	if err == nil && exact != parsed && strings.HasPrefix(t.key, k.prefix.Join(exact)+"/") {
+		return strings.Replace(t.resource, ".", ".v1.", 1)
+	}
+	return t.resource
 }
 
 func millisOf(t *metav1.MicroTime) int64 {

@@ -353,6 +353,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 	if err != nil {
 		return nil, err
 	}
+	cfg.AllowNoQuorum = a.serializable
 	a.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
 		a.ctx = ctx
 		return nil

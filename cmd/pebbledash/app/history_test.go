@@ -16,6 +16,7 @@ import (
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -138,6 +139,17 @@ func words(line string) (all []string) {
 		all = append(all, strings.ReplaceAll(w, `"`, ""))
 	}
 	return all
+}
+
+// The server must read a field selector as the resource of the target's key.
+func TestResourceOfSelector(t *testing.T) {
+	k := kubeHistory{prefix: "/registry"}
+	for _, path := range []string{"deployments", "example.com/widgets", "v2.example.com/gadgets"} {
+		target := objectKeyTarget(k.prefix, k.prefix.Join(path+"/shop/a"))
+		got, err := route.PathOf(objects.Resource(k.resourceOf(&target)))
+		require.NoError(t, err)
+		require.Equal(t, path, got)
+	}
 }
 
 // TestKeyOf checks that keyOf accepts both kubectl's resource names and the names that the "history changes"

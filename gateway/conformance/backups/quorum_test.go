@@ -3,6 +3,7 @@ package backups
 import (
 	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -32,6 +33,9 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	t.Cleanup(func() { _ = members[0].Kill() })
 	revision := mustPut(t, connect(t, clientv3.Config{}, members[0]), "k", "v")
 	require.NoError(t, members[1].Kill())
+
+	found, err := exec.CommandContext(t.Context(), program(t), "find", "v", "--consistency=s", "--endpoints="+members[0].Endpoint()).CombinedOutput()
+	require.NoError(t, err, "a serializable search needs no quorum: %s", found)
 
 	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
 	r.Run(t, "create", "--endpoints="+members[0].Endpoint())
