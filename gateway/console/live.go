@@ -78,8 +78,8 @@ type changes struct {
 	Missed bool `json:"missed,omitempty"`
 	// Cut is set if some changes of the last revision are left out.
 	Cut bool `json:"cut,omitempty"`
-	// HasOlder is set if a newly opened page omits recent changes that precede the listed ones.
-	HasOlder bool `json:"-"`
+	// OlderFrom and OlderTo bound the earlier changes that did not fit on a newly opened page. They are 0 if all fit.
+	OlderFrom, OlderTo int64 `json:"-"`
 }
 
 var errEnough = errors.New("stopped reading early: enough results were found")
@@ -119,11 +119,11 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed { // This batch has more changes than fit in one answer.
+			if older.Next <= closed || older.Cut { // This batch has more changes than fit in one answer.
 				if s.to == closed {
 					answer = older
 				} else {
-					answer.HasOlder = true
+					answer.OlderFrom, answer.OlderTo = max(s.from-1, 1), s.to
 				}
 				break
 			}

@@ -81,13 +81,13 @@ func TestConsoleWithManyChanges(t *testing.T) {
 	c, port := startConsole(t, "--max-txn-ops=1000")
 	page := pagesOf(t, port)
 	pods := putMany(t, c, "/registry/pods/two/", 300)
-	require.Contains(t, page(http.StatusOK, "live"), "The same revision has more changes.")
+	require.Contains(t, page(http.StatusOK, "live"), "Some changes of this revision are not shown.")
 
 	for range 100 { // These fill the first batch of the live page, and are hidden.
 		putMany(t, c, "/registry/leases/two/", 160)
 	}
 	live := page(http.StatusOK, "live")
-	require.Contains(t, live, "Many changes happened shortly before.")
+	require.Contains(t, live, fmt.Sprintf(`Many earlier changes are not listed. <a href="/console/changed?of=&from=1&to=%d">`, pods))
 	require.NotContains(t, live, "Nothing has changed")
 
 	changed := page(http.StatusOK, "changed?from=1h")

@@ -145,7 +145,7 @@ const live = (table) => {
       const isGone = c.kind === "deleted";
       row(c.kind, [time, c.kind, link(isGone ? "versions" : "object", c.key), isGone ? "" : number(c.bytes), number(c.revision)]);
     }
-    if (cut) row("", ["", "", "The same revision has more changes.", "", ""]);
+    if (cut) row("", ["", "", "Some changes of this revision are not shown.", "", ""]);
     from = next;
     return changes.length > 0;
   };
