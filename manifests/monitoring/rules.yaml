@@ -194,12 +194,16 @@ groups:
         annotations:
           summary: Three scheduled backups are missing. A restore takes longer, and nothing is pruned.
       - alert: PebbledashBackupGap
-        expr: increase(pebbledash_backup_gaps_total{job="pebbledash-backup"}[1h]) > 0
+        # A new follower may count a gap before its first scrape. increase() does not see that gap.
+        expr: >-
+          increase(pebbledash_backup_gaps_total{job="pebbledash-backup"}[1h]) > 0
+          or (pebbledash_backup_gaps_total{job="pebbledash-backup"} > 0 unless pebbledash_backup_gaps_total{job="pebbledash-backup"} offset 1h)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has missed changes, or the cluster was replaced."
           description: '"pebbledash backup list" shows the moments that cannot be restored.'
       - alert: PebbledashBackupPruneFails
+        # The follower prunes after each backup. Set [6h] to six times --incremental-every.
         expr: increase(pebbledash_backup_failures_total{job="pebbledash-backup",task="prune"}[6h]) > 3
         labels: {severity: warning}
         annotations:

@@ -128,6 +128,10 @@ func TestAlerts(t *testing.T) {
 	up{job="pebbledash",instance="m1"} 1+0x30 stale
 	up{job="pebbledash-backup",instance="f1"} 1+0x30 stale`))
 
+	// A new follower has counted a gap before its first scrape.
+	require.Equal(t, []string{"PebbledashBackupGap"},
+		firing(t, alerts, healthy+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))
+
 	// The Prometheus operator adds labels to every series.
 	require.Contains(t, firing(t, records, `load 1m
 	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",pod="m1",group="core"} 9+0x60

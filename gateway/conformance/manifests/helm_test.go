@@ -138,6 +138,7 @@ func TestChartWithEverything(t *testing.T) {
 	rules, err := yaml.Marshal(all.rules[0].Spec)
 	require.NoError(t, err)
 	require.NoError(t, checkRules(t, string(rules)))
+	require.Contains(t, string(rules), `absent(up{job="store-backup"} == 1)`, "a follower that never starts must alert")
 	selected := regexp.MustCompile(`job="([^"]*)"`).FindAllStringSubmatch(string(rules), -1)
 	require.NotEmpty(t, selected)
 	for _, job := range selected {

@@ -27,7 +27,12 @@ kind: PrometheusRule
 metadata:
   {{- include "pebbledash.metadata" (list . "" $labels) | nindent 2 }}
 spec:
-  {{- .Files.Get "files/rules.yaml" | required "files/rules.yaml is missing"
+  {{- $rules := .Files.Get "files/rules.yaml" | required "files/rules.yaml is missing" }}
+  {{- if .Values.backup.follow.enabled }}
+  {{- /* A follower is expected, so also alert if its pod has never started. */}}
+  {{- $rules = regexReplaceAllLiteral `max by \(job\) \(present_over_time\(up\{job="pebbledash-backup"\}.*` $rules `absent(up{job="pebbledash-backup"} == 1)` }}
+  {{- end }}
+  {{- $rules
     | replace `job="pebbledash` (print `job="` $job)
     | replace `"data-pebbledash-.*"` (printf `"data-%s-[0-9]+",namespace=%q` $name .Release.Namespace)
     | nindent 2 }}
