@@ -157,7 +157,7 @@ dist:
 
 .PHONY: test-dist
 test-dist:
-	PEBBLEDASH_INSTALL=1 go test -C manifests/packages -count=1 -v -run TestInstalled
+	PEBBLEDASH_INSTALL=1 go test -C manifests/packages -count=1 -v
 
 .PHONY: run
 run: build-dev
@@ -183,7 +183,7 @@ else
 test: export GOFLAGS := $(DEV_GOFLAGS)
 test: build-dev
 	go test -vet=off -short -p 4 -parallel 4 -timeout 5m ./...
-	$(call in-other-modules,go test -vet=off -short -timeout 5m ./...)
+	$(call in-other-modules,go test -vet=off -count=1 -short -timeout 5m ./...)
 endif
 
 # In parts, so that make --keep-going runs them all, whatever fails. The packages that take longest are
@@ -194,7 +194,7 @@ test-long: test-long-packages test-long-conformance test-long-modules test-long-
 # Without storage/sim, which test-long-model runs.
 test-long-packages: build
 	benchmarks/peers/build.sh etcd-all released-all
-	go test -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) go test -timeout 20m ./storage/member $$(go list ./... | grep -v -e /gateway/conformance -e /storage/sim$$)
 
 # These wait for servers half of the time, so there are more of them at once.
 test-long-conformance: build
@@ -202,14 +202,15 @@ test-long-conformance: build
 	go test -p 3 -timeout 30m ./gateway/conformance/snapshot ./gateway/conformance/faults ./gateway/conformance/...
 
 test-long-modules: build
-	$(call in-other-modules,go test -timeout 20m ./...)
+	$(call in-other-modules,go test -count=1 -timeout 20m ./...)
 
 # The counts of the model and the crash tests are worth a look. Each history makes much garbage
 # and keeps little: collected less often, they take 30% less time.
 test-long-model:
-	GOGC=400 go test -timeout 8m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^===' -e '^    ---'
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) GOGC=400 go test -timeout 8m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^===' -e '^    ---'
 
-# in-other-modules runs a command in the folder of each nested module that has tests.
+# in-other-modules runs a command in the folder of each nested module that has tests. Their tests need
+# -count=1: Go's test cache ignores files outside a module, such as bin/pebbledash and the manifests.
 define in-other-modules
 	@failed=0; for module in $(filter-out .,$(MODULES)); do \
 		[[ -z $$(find $$module -name '*_test.go' -print -quit) ]] || (cd $$module && $(1)) || failed=1; \

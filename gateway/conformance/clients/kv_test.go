@@ -13,8 +13,6 @@ import (
 	"go.etcd.io/etcd/client/v3/ordering"
 	"go.etcd.io/etcd/client/v3/snapshot"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
@@ -166,9 +164,6 @@ func TestSnapshot(t *testing.T) {
 	version, err := snapshot.SaveWithVersion(within(t), zap.NewNop(), clientv3.Config{
 		Endpoints: []string{s.Endpoint()}, DialTimeout: patience, Logger: zap.NewNop(),
 	}, path)
-	if status.Code(err) == codes.Unimplemented {
-		t.Skip("Maintenance.Snapshot is not served yet")
-	}
 	require.NoError(t, err)
 	require.Equal(t, "3.7.0", version)
 	require.FileExists(t, path) // The client renames the file only after it has verified the hash.
