@@ -136,7 +136,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 }
 
 // AcquireHistorySlot waits for one of the maxHistoryReads slots for reading the history. The caller must call the
-// returned function after its read. A member that a CORRUPT alarm names grants no slot.
+// returned function after its read. AcquireHistorySlot fails if this member has a CORRUPT alarm.
 func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
 	if s.isSuspect() {
 		return nil, rpctypes.ErrGRPCCorrupt

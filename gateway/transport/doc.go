@@ -22,7 +22,7 @@
 //	input.go, socket_*.go           the read buffer, and direct access to the socket
 //	frame.go, receive.go            HTTP/2 frames, the read loop, and the start of calls
 //	hpack.go, field.go, request.go  decoding, parsing and caching of request headers
-//	upload.go                       incoming DATA frames, and turns for large uploads
+//	upload.go                       incoming DATA frames, and a limit on concurrent large requests
 //	call.go, codec.go               a call and its answer; encoding and compression of messages
 //	context.go, deadline.go         a call's context, response metadata and deadline
 //	batch_handler.go                handlers that take and answer calls in batches

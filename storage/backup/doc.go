@@ -24,7 +24,7 @@
 //	create.go               creation of full and incremental backups
 //	changes*.go             format, writer and reader of change sets
 //	segment.go              names, compression and storage of segments
-//	mark.go                 identification of a revision within one line
+//	mark.go                 marks, which tell apart equal revisions of different histories
 //
 //	catalog.go              a repository's lines, with their restorable spans and holes
 //	plan.go                 choice of the backup and segments for a moment

@@ -35,7 +35,7 @@
 //	ops.go                  single operations: puts, deletes, compactions, leases, records
 //	txn.go                  transactions and their comparisons
 //	range.go                range reads, whole or streamed
-//	answer_limit.go         the size limit of answers; the mark of repeated reads
+//	answer_limit.go         the size limit of answers; a flag for repeated reads
 //	overlay.go, keyruns.go  unapplied changes, layered over the applied state
 //	head_cache.go           a cache of the metadata of recently used keys
 //	bulk.go                 deletes of too many keys to list in an entry

@@ -60,7 +60,7 @@
 //	mirror.go                                 the state of a migration
 //	blockcache.go                             the size of Pebble's block cache
 //	progress_timeout.go                       timeouts for large deletes
-//	heldreader.go, task.go                    reads and tasks that survive a shutdown or a failed disk
+//	heldreader.go, task.go                    safe reads during shutdown; protection from a failed disk
 //	notifier.go                               a broadcast to waiting goroutines
 //
 // # Invariants
