@@ -130,7 +130,7 @@ func (f *fairQueues) first() *waiter {
 // dispatch removes w, the next request, from its queue, and charges the queue for it.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
-	f.now = q.start // NB: this may lower f.now, after refunds of estimates that were too high.
+	f.now = max(f.now, q.start)
 	f.remove(w)
 	w.turn = queueCharge{queue: q, charged: time.Duration(w.seats) * min(f.guess, maxDurationEstimate), began: at}
 	q.executing++
