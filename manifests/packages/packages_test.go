@@ -18,9 +18,9 @@ import (
 
 	"github.com/blakesmith/ar"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
-	"github.com/google/go-containerregistry/pkg/v1/validate"
 	"github.com/stretchr/testify/require"
 )
 
@@ -211,7 +211,16 @@ func checkImage(t *testing.T, r *release, path string) {
 	// Docker's classic image store reads manifest.json instead of the index.
 	classic, err := tarball.ImageFromPath(path, nil)
 	require.NoError(t, err)
-	require.NoError(t, validate.Image(classic))
+	layers, err := classic.Layers()
+	require.NoError(t, err)
+	require.Len(t, layers, len(config.RootFS.DiffIDs))
+	for i, layer := range layers {
+		content, err := layer.Uncompressed()
+		require.NoError(t, err)
+		sum, _, err := v1.SHA256(content)
+		require.NoError(t, errors.Join(err, content.Close()))
+		require.Equal(t, config.RootFS.DiffIDs[i], sum)
+	}
 
 	containerfile, err := os.ReadFile(filepath.Join(r.root, "manifests/Containerfile"))
 	require.NoError(t, err)
