@@ -381,7 +381,7 @@ func (g *Group) tick() {
 	if g.rn.BasicStatus().Lead != raft.None {
 		g.leaderless = 0
 	}
-	g.reads.tick(g.cfg.ElectionTicks)
+	g.reads.ticks++
 	// dropAbandoned scans only after the queue has doubled. A queue that is over half full cannot double, so reset g.kept.
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0

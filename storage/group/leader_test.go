@@ -333,6 +333,39 @@ func TestLostConfirmation(t *testing.T) {
 	require.Greater(t, a.group.reads.number-number, uint64(100))
 }
 
+// TestLateConfirmation: an answer counts even if it takes longer than an election timeout. It must not confirm a read
+// that arrived after the round began.
+func TestLateConfirmation(t *testing.T) {
+	c := newCluster(t, 1, 3, false)
+	defer c.end()
+	a := c.elect(1)
+	first, second := make(chan error, 1), make(chan error, 1)
+	a.group.ConfirmLeadership(func(err error) { first <- err })
+	a.turn()
+	delayed := c.net
+	c.net = nil
+	a.group.ConfirmLeadership(func(err error) { second <- err })
+	a.group.reads.ticks = a.group.cfg.ElectionTicks + 1
+	a.turn()
+	require.NotEmpty(t, c.net, "the request was not repeated")
+
+	// Deliver the first request and its answers. Every newer heartbeat stays on its way.
+	c.net = delayed
+	for len(c.net) > 0 {
+		c.deliver(false)
+	}
+	for _, n := range c.nodes[1:] {
+		n.turn()
+	}
+	for len(c.net) > 0 {
+		c.deliver(false)
+	}
+	a.turn()
+	require.Len(t, first, 1)
+	require.NoError(t, <-first)
+	require.Empty(t, second)
+}
+
 // TestForgottenConfirmation: a ReadIndex request that raft has dropped is repeated after an election timeout.
 func TestForgottenConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)

@@ -22,7 +22,7 @@ type readQueue struct {
 	asked []*read
 	// number identifies the current round.
 	number uint64
-	// ticks counts the ticks since the current round began.
+	// ticks counts the ticks since the current round's request was last sent.
 	ticks int
 }
 
@@ -33,26 +33,22 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// tick counts one tick of the current round. The round times out after more than limit ticks.
-func (q *readQueue) tick(limit int) {
-	if q.ticks++; q.ticks > limit {
-		// The round's messages may have been lost. Queue its reads for a new round.
-		q.waiting = append(q.asked, q.waiting...)
-		q.asked = nil
-	}
-}
-
-// serve starts a round of confirmation for the waiting reads, unless a round is in progress.
+// serve starts a round of confirmation for the waiting reads, unless a round is in progress. It repeats the request
+// of a round that has had no answer for an election timeout.
 func (q *readQueue) serve(g *Group) {
-	if len(q.waiting) == 0 || len(q.asked) > 0 {
+	if len(q.asked) == 0 && len(q.waiting) == 0 || len(q.asked) > 0 && q.ticks <= g.cfg.ElectionTicks {
 		return
 	}
 	if g.role != raft.StateLeader {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	q.number, q.ticks = q.number+1, 0
-	q.asked, q.waiting = q.waiting, nil
+	// A repeated request keeps its number and its reads. So a late answer to the first request still counts.
+	if len(q.asked) == 0 {
+		q.number++
+		q.asked, q.waiting = q.waiting, nil
+	}
+	q.ticks = 0
 	g.rn.ReadIndex(binary.BigEndian.AppendUint64(nil, q.number))
 }
 
