@@ -104,10 +104,7 @@ func newMember(cfg Config) *Member {
 	m.truncator = &truncator{env: e, backend: m.backend, network: m.network}
 	m.tombstones = &tombstoneWriter{env: e, backend: m.backend, due: make(chan struct{}, 1)}
 	m.history = &keyHistory{env: e, backend: m.backend, reads: m.reads}
-	m.scrubber = &scrubber{
-		env: e, backend: m.backend, compactions: m.compactions, history: m.history,
-		waiters: make(chan chan struct{}),
-	}
+	m.scrubber = &scrubber{env: e, backend: m.backend, compactions: m.compactions, history: m.history}
 	m.hasher = &hasher{
 		env: e, backend: m.backend, readiness: m.readiness, compactions: m.compactions, scrubber: m.scrubber,
 	}

@@ -26,29 +26,24 @@ type scrubber struct {
 	// tail holds the data needed to compute the hash at the last compaction. It is nil if there has been no
 	// compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
-	// waiters receives a channel from each waiting caller. The loop closes that channel after the next scrub.
-	waiters chan chan struct{}
+	// progressed is notified whenever more versions may have been deleted.
+	progressed notifier
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d / time.Millisecond) }
 
 func (s *scrubber) loop(ctx context.Context) {
 	for {
-		var waiter chan struct{}
 		select {
 		case <-ctx.Done():
 			return
-		case waiter = <-s.waiters:
 		case <-s.compactions.scrubDue:
 		}
-		err := s.scrub(ctx)
-		if waiter != nil {
-			close(waiter)
-		}
-		if err != nil {
+		if err := s.scrub(ctx); err != nil {
 			s.fail(err)
 			return
 		}
+		s.progressed.notify()
 	}
 }
 
@@ -77,6 +72,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		if err := s.scrubTo(ctx, to); err != nil {
 			return err
 		}
+		s.progressed.notify() // Frequent compactions may keep this loop running.
 	}
 	return nil
 }
@@ -146,18 +142,20 @@ func (m *Member) CompactWait(ctx context.Context, rev int64) error {
 }
 
 func (s *scrubber) wait(ctx context.Context, rev int64) error {
-	for !s.scrubbed(rev) {
-		done := make(chan struct{})
+	for {
+		progressed := s.progressed.wait()
+		if s.scrubbed(rev) {
+			return nil
+		}
+		s.compactions.wakeScrubber()
 		select {
-		case s.waiters <- done:
-			<-done
+		case <-progressed:
 		case <-s.stopCtx.Done():
 			return group.ErrStopped
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
-	return nil
 }
 
 // forgetTimes deletes revision timestamps once they are older than the history's longest retention period.

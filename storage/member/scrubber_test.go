@@ -2,6 +2,8 @@ package member_test
 
 import (
 	"context"
+	"log/slog"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // TestScrubAfterRestore checks that if a received snapshot brings back compacted versions, the member deletes
@@ -33,5 +36,51 @@ func TestScrubAfterRestore(t *testing.T) {
 		again(rev)
 		require.Equal(t, rev, m.Scrubbed())
 	}
+	require.NoError(t, m.Close())
+}
+
+// onMessage is a log handler that passes each message to a function.
+type onMessage func(message string)
+
+func (onMessage) Enabled(context.Context, slog.Level) bool { return true }
+func (f onMessage) WithAttrs([]slog.Attr) slog.Handler     { return f }
+func (f onMessage) WithGroup(string) slog.Handler          { return f }
+
+func (f onMessage) Handle(_ context.Context, r slog.Record) error {
+	f(r.Message)
+	return nil
+}
+
+// CompactWait returns once its own compaction is scrubbed, although newer compactions keep the scrubber busy.
+func TestCompactWaitAmongCompactions(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var m *member.Member
+	var busy atomic.Bool
+	var passes atomic.Int64
+	compact := func() int64 {
+		for range 2 {
+			if _, err := m.Do(ctx, &evaluate.Put{Key: []byte("k")}, member.TableVersion{}); err != nil {
+				return 0 // The test has ended.
+			}
+		}
+		m.CompactUnnoticed(m.Revision())
+		return m.Revision()
+	}
+	// The scrubber logs the end of each pass. Add a compaction then, before it looks for more work.
+	afterPass := onMessage(func(message string) {
+		if message == "deleted compacted versions" && busy.Load() && ctx.Err() == nil {
+			passes.Add(1)
+			compact()
+		}
+	})
+	m = start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Logger = slog.New(afterPass) })
+	first := compact()
+	require.Positive(t, first)
+	busy.Store(true)
+	require.NoError(t, m.CompactWait(ctx, first))
+	require.NoError(t, ctx.Err())
+	require.Eventually(t, func() bool { return passes.Load() > 1 }, time.Minute, time.Millisecond, "the scrubber was not kept busy")
+	cancel()
 	require.NoError(t, m.Close())
 }

@@ -132,8 +132,7 @@ func (tr *truncator) updateLaggards(ctx context.Context) {
 		if err != nil {
 			return // The member is stopping.
 		}
-		applied := r.AppliedIndex()
-		r.laggards.updateProgress(all, applied-min(applied, tr.cfg.CatchUpEntries), tr.network.isGone)
+		r.laggards.updateProgress(all, tr.cfg.catchUpTruncateIndex(r.log, r.AppliedIndex()), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.dropSlowest() {
 				tr.cfg.Logger.Warn("a member is too far behind to catch up from the raft log, and will need another "+
