@@ -16,8 +16,8 @@ import (
 //  2. The caller counts the keys (UncountedError.Count) while the group continues, and retries with the
 //     counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does not
-//     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again, which is
-//     faster each time.
+//     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again. That is usually
+//     faster. If it still falls behind, evaluation accepts more and more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -32,6 +32,15 @@ type keyCount struct {
 	mvcc.Selection
 	// The embedded Selected holds the count. Its field At is 0 until the keys have been counted.
 	mvcc.Selected
+	// attempts is how often the caller has counted these keys.
+	attempts int
+}
+
+// recountLimit returns how many changes recount may examine. After a few attempts the limit doubles with each further
+// one. Otherwise steady writes could keep the request from ever succeeding.
+func (c *keyCount) recountLimit() int {
+	const freeAttempts, maxDoublings = 4, 8
+	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
 }
 
 // selectionID identifies a selection in one group.
@@ -79,7 +88,7 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 		if err != nil {
 			return nil, err
 		}
-		counts[c.name()] = &keyCount{c.store, c.Selection, n}
+		counts[c.name()] = &keyCount{c.store, c.Selection, n, c.attempts + 1}
 	}
 	return counts, nil
 }
@@ -101,8 +110,8 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the maximum number of changes that recount examines to update a key count. If there are more, the
-	// caller must count the keys again.
+	// maxRecounted is the number of changes that recount examines at first to update a key count. If there are more,
+	// the caller must count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
@@ -254,7 +263,7 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if before == nil {
 		return false, nil
 	}
-	c.Selected = before.Selected
+	c.Selected, c.attempts = before.Selected, before.attempts
 	w := &r.s.w
 	for _, d := range w.overlay.bulk {
 		if d.Touches(c.Span) {
@@ -266,7 +275,7 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
 	}
-	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.At, maxRecounted, keys); !ok || err != nil {
+	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.At, c.recountLimit(), keys); !ok || err != nil {
 		return false, err
 	}
 	for name := range keys {

@@ -143,6 +143,36 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
+// A bulk delete succeeds even if thousands of other keys change between every count and the next attempt.
+func TestBulkDeleteAmongWrites(t *testing.T) {
+	b := newBench(t)
+	b.maxListed = 1
+	b.entry(put("a1", "1"), put("a2", "1"), put("a3", "1"))
+	b.apply()
+	others := &evaluate.Txn{}
+	for i := range 5000 {
+		others.Success = append(others.Success, put(fmt.Sprintf("k%05d", i), "v"))
+	}
+	ctx := t.Context()
+	for attempt := 0; ; attempt++ {
+		require.Less(t, attempt, 10)
+		b.eval.Begin(nil)
+		res, err := b.eval.Do(ctx, &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")})
+		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
+		if !ok {
+			require.NoError(t, err)
+			require.EqualValues(t, 3, res.Deleted)
+			require.Greater(t, attempt, 1, "the other writes did not outdate a count")
+			return
+		}
+		counts, err := uncounted.Count(ctx)
+		require.NoError(t, err)
+		ctx = counts.With(ctx)
+		b.entry(others)
+		b.apply()
+	}
+}
+
 // TestCountsTakeNoRevision checks that an attempt that fails with an UncountedError takes no revision. An unused
 // revision would leave a gap.
 func TestCountsTakeNoRevision(t *testing.T) {
