@@ -91,7 +91,7 @@ type undoRun struct {
 
 // show writes one line for each object in the plan, followed by the diffs.
 func (u *undoRun) show(out io.Writer, plan *undo.Plan) error {
-	if plan.Count(undo.Follow) == len(plan.Steps) {
+	if plan.IsEmpty() {
 		_, err := fmt.Fprintln(out, "Nothing differs.")
 		return err
 	}

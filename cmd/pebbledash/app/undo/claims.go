@@ -25,10 +25,12 @@ type claimUsers struct {
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
+	// ownersByUID is Plan.ownersByUID.
+	ownersByUID map[types.UID][]metav1.OwnerReference
 }
 
 func (p *Plan) claimUsers() claimUsers {
-	u := claimUsers{map[Ref][]*Step{}, map[Ref][]*Step{}, map[types.UID][]*Step{}}
+	u := claimUsers{map[Ref][]*Step{}, map[Ref][]*Step{}, map[types.UID][]*Step{}, p.ownersByUID}
 	for _, s := range p.writeSteps() {
 		if s.Action == Create {
 			u.byOldUID[s.old.GetUID()] = []*Step{s}
@@ -52,13 +54,18 @@ func (p *Plan) claimUsers() claimUsers {
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
 // makers returns the plan's steps for the objects that can create the claim. Such an object is a StatefulSet,
-// or a custom resource that is the claim's controller. If the claim is missing, such an object creates a new,
-// empty claim.
+// or a custom resource that owns the claim, directly or through other objects. If the claim is missing, such an object
+// creates a new, empty claim.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
-	if claim.old != nil && len(makers) == 0 {
-		if owner := metav1.GetControllerOf(claim.old); owner != nil {
-			return u.byOldUID[owner.UID]
+	if claim.old == nil || len(makers) > 0 {
+		return makers
+	}
+	seen := map[types.UID]bool{}
+	for owners := claim.old.GetOwnerReferences(); len(owners) > 0; owners = owners[1:] {
+		if uid := owners[0].UID; !seen[uid] {
+			seen[uid] = true
+			makers, owners = append(makers, u.byOldUID[uid]...), append(owners, u.ownersByUID[uid]...)
 		}
 	}
 	return makers

@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/dynamic"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -50,6 +51,9 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
+	// ownersByUID maps the old UID of an object that is left to its controller to that object's owners. It omits pods,
+	// whose claims are not meant to outlive them.
+	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
 	// deleting lists the namespaces and CustomResourceDefinitions whose deletion is under way.
@@ -60,7 +64,10 @@ type Plan struct {
 
 // NewPlan returns an empty plan.
 func NewPlan(cfg Config) *Plan {
-	return &Plan{Config: cfg, byRef: map[Ref]*Step{}, releases: map[string]bool{}, autoscaled: map[scaleTarget]bool{}}
+	return &Plan{
+		Config: cfg, byRef: map[Ref]*Step{}, ownersByUID: map[types.UID][]metav1.OwnerReference{},
+		releases: map[string]bool{}, autoscaled: map[scaleTarget]bool{},
+	}
 }
 
 // Count returns the number of steps with one of the actions.
@@ -71,6 +78,12 @@ func (p *Plan) Count(actions ...Action) (n int) {
 		}
 	}
 	return n
+}
+
+// IsEmpty reports whether the plan has nothing to show. Objects of controllers count only if the user has selected
+// their resource.
+func (p *Plan) IsEmpty() bool {
+	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
 
 // Add chooses a provisional action for an object from its history alone. If an object is added twice, the first
@@ -84,6 +97,9 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	}
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
+	}
+	if s.Action == Follow && c.Deleted && kindOf(s.old) != "Pod" {
+		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
 		s.old, s.newest = nil, nil // Free the memory. In a large cluster, most steps write nothing.
@@ -272,7 +288,9 @@ func (p *Plan) prepareUpdate(s *Step) {
 // number of replicas, keep their last values.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
-	p.setDesiredManifest(s)
+	if kept := p.setDesiredManifest(s); len(kept) > 0 {
+		s.Reason += "; keeps " + summarize(kept)
+	}
 	by := p.owners(s.old)
 	forCreation(s.After, s.old, by)
 	if s.specificity != ByName && by.isDeclared(s.old) {
