@@ -223,10 +223,15 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 }
 
 func (q *query) fields(all fields.Requirements, now time.Time) error {
+	seen := map[string]string{}
 	for _, r := range all {
 		if r.Operator != selection.Equals && r.Operator != selection.DoubleEquals {
 			return fmt.Errorf("field selector %s supports only the = operator", r.Field)
 		}
+		if before, ok := seen[r.Field]; ok && before != r.Value {
+			return fmt.Errorf("field selector %s has two values", r.Field)
+		}
+		seen[r.Field] = r.Value
 		var err error
 		switch r.Field {
 		case v1alpha1.FieldResource:

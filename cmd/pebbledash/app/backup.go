@@ -78,7 +78,7 @@ func (f *repositoryFlags) config() (cfg backup.Config, err error) {
 	case strings.HasPrefix(location, s3.Scheme):
 		cfg.Store, err = f.bucket(location)
 		return cfg, err
-	case strings.Contains(location, "://"):
+	case strings.Contains(location, "://"), strings.HasPrefix(location, "s3:"):
 		return cfg, usageError{errors.New("--repository must be a directory or s3://bucket/prefix")}
 	case f.s3Endpoint+f.s3Region+f.s3Authority != "" || f.s3PathStyle:
 		return cfg, usageError{errors.New("the --s3 flags need --repository=s3://bucket/prefix")}

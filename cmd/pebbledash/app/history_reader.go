@@ -67,7 +67,7 @@ type target struct {
 	namespace string
 	// fallback is read instead if this target has no versions.
 	fallback *target
-	// isCustom is set if the resource is not built in. The name of such a resource must be looked up.
+	// isCustom is set if the resource may not be built in. The name of such a resource must be looked up.
 	isCustom bool
 	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
 	// resource named as plural.group is assumed to have one.
@@ -112,6 +112,9 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		if f.namespace, err = f.kube.namespace(); err != nil {
 			return nil, err
 		}
+	}
+	if slices.Contains(args, "") { // An unset shell variable must not select all objects.
+		return nil, usageError{errors.New("a name is empty")}
 	}
 	for i, arg := range args {
 		if strings.HasPrefix(arg, "/") {
@@ -207,12 +210,23 @@ func (f *historyFlags) objects(prefix route.Prefix, resources string, names []st
 		}
 		for _, name := range names {
 			t := f.target(prefix.Join(path), objects.ScopeOf(path), name)
-			t.isCustom = !objects.IsBuiltin(path)
+			t.isCustom = !objects.IsBuiltin(path) || !strings.Contains(resource, ".") && objects.IsExperimental(path)
+			if err := f.checkNamed(objects.ScopeOf(path), name); err != nil && !t.isCustom {
+				return nil, err
+			}
 			t.setResource(resource)
 			all = append(all, t)
 		}
 	}
 	return all, nil
+}
+
+// checkNamed refuses --all-namespaces with the name of a namespaced object, as kubectl does.
+func (f *historyFlags) checkNamed(scope objects.Scope, name string) error {
+	if name != "" && f.allNamespaces && scope == objects.Namespaced {
+		return usageError{fmt.Errorf("cannot look up %q in all namespaces; set --namespace", name)}
+	}
+	return nil
 }
 
 func (t *target) setResource(resource string) {
@@ -370,6 +384,8 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	case isForbidden(err) && isNamed:
 		t.hasCRD = true // Assume that the user gave the full name, plural.group.
 		return nil
+	case isForbidden(err) && objects.IsBuiltin(objects.Resource(t.resource)):
+		return nil
 	case isForbidden(err):
 		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions "+
 			"(use the full name, plural.group, such as widgets.example.com): %w", t.resource, err)
@@ -390,7 +406,7 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	*t = f.target(prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
 	t.setResource(c.String())
 	t.hasCRD = true
-	return nil
+	return f.checkNamed(c.Scope, t.object)
 }
 
 func isForbidden(err error) bool {

@@ -141,6 +141,19 @@ func words(line string) (all []string) {
 	return all
 }
 
+// Arguments that would silently mean something else are refused.
+func TestMisleadingArguments(t *testing.T) {
+	for want, args := range map[string][]string{
+		"a name is empty":       {"history", "diff", "configmaps", "", "--endpoints=http://127.0.0.1:1"},
+		"in all namespaces":     {"history", "changes", "configmaps/a", "-A", "--endpoints=http://127.0.0.1:1"},
+		"or s3://bucket/prefix": {"backup", "list", "--repository=s3:/bucket"},
+	} {
+		code, _, stderr := runMain(t, nil, args...)
+		require.Equal(t, 64, code, stderr)
+		require.Contains(t, stderr, want)
+	}
+}
+
 // The server must read a field selector as the resource of the target's key.
 func TestResourceOfSelector(t *testing.T) {
 	k := kubeHistory{prefix: "/registry"}

@@ -91,6 +91,7 @@ func TestObjectVersions(t *testing.T) {
 	for _, bad := range []string{
 		"fieldSelector=resource!%3Dpods", "fieldSelector=colour%3Dred", "fieldSelector=objectName%3Da", "fieldSelector=resource%3Da/b/c",
 		"fieldSelector=from%3Dnever", "fieldSelector=from%3D1000", "fieldSelector=from%3D5,to%3D4", "continue=x", "fieldSelector=resource%3Dnodes",
+		"fieldSelector=resource%3Dconfigmaps,resource%3Dsecrets",
 	} {
 		code, body := ask(t, http.DefaultClient, api+group+"namespaces/one/objectversions?"+bad, nil)
 		require.Equal(t, http.StatusBadRequest, code, "%s: %s", bad, body)

@@ -19,6 +19,7 @@
 //	args.go, env.go, file.go  single-dash flags, ETCD_ variables, and the configuration file
 //	explain.go, suggest.go    error messages and suggestions for mistyped flags
 //	list.go, urls.go          flag types for lists and URLs
+//	resources.go              warnings about the names of resources in flags
 //
 //	member.go                 the member's name, data directory, peer listeners and raft timing
 //	cluster.go, discovery.go  the initial cluster, membership rules, and discovery

@@ -82,6 +82,9 @@ func (o *GroupOptions) routes() (*route.Table, error) {
 }
 
 func (o *GroupOptions) applyTo(c *CompletedConfig) {
+	if o.ResourceGroups != route.DefaultResourceGroups {
+		c.warnOfAliases("resource-groups", o.ResourceGroups)
+	}
 	c.ResourceGroups, c.EtcdPrefix = o.ResourceGroups, o.EtcdPrefix
 	c.Routes, _ = o.routes() // Validate has reported any error
 	c.GroupListenClientURLs = o.ListenURLs.list()

@@ -2,6 +2,8 @@ package options
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -135,5 +137,12 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
 		c.History, _ = o.config() // Validate has already reported any errors.
+		c.warnOfAliases("history-retention", o.Retention)
+		c.warnOfAliases("history-max-bytes", o.MaxBytes)
+		for _, path := range slices.Sorted(maps.Keys(c.History.Resources)) {
+			if total := c.History.MaxBytes; total > 0 && c.History.Resources[path].MaxBytes > total {
+				c.Warnings = append(c.Warnings, fmt.Sprintf("--history-max-bytes: %s gets at most %d bytes, the limit of the whole history", path, total))
+			}
+		}
 	}
 }

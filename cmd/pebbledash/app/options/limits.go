@@ -64,6 +64,7 @@ func (o *LimitOptions) resources() (route.Numbers, error) {
 }
 
 func (o *LimitOptions) applyTo(c *CompletedConfig) {
+	c.warnOfAliases("resource-max-inflight", o.ResourceMaxInflight)
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
 	c.ResourceMaxInflight, _ = o.resources() // Validate has reported any error

@@ -2,8 +2,7 @@ package options
 
 import (
 	"encoding/csv"
-	"errors"
-	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -48,13 +47,13 @@ func (l *list) Type() string { return "strings" }
 
 func elementsOf(s string) ([]string, error) {
 	r := csv.NewReader(strings.NewReader(s))
-	r.TrimLeadingSpace = true
-	record, err := r.Read()
-	if err != nil && !errors.Is(err, io.EOF) {
+	r.TrimLeadingSpace, r.FieldsPerRecord = true, -1
+	lines, err := r.ReadAll()
+	if err != nil {
 		return nil, err
 	}
 	var elements []string
-	for _, e := range record {
+	for _, e := range slices.Concat(lines...) {
 		if e = strings.TrimSpace(e); e != "" {
 			elements = append(elements, e)
 		}

@@ -61,6 +61,7 @@ func (o *WatchCacheOptions) sizes() (route.Numbers, error) {
 func (o *WatchCacheOptions) applyTo(c *CompletedConfig) {
 	c.WatchCache = o.Enabled
 	c.WatchCacheSize = o.DefaultSize
+	c.warnOfAliases("watch-cache-sizes", o.Sizes)
 	c.WatchCacheSizes, _ = o.sizes() // Validate has reported any error
 	c.WatchCacheBytes = int64(o.MaxMiB) << 20
 }

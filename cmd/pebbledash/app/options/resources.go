@@ -1,0 +1,22 @@
+package options
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
+)
+
+// warnOfAliases warns if a flag's list of resource#value elements has a singular or short name, such as secret or
+// deploy. Such a name is valid, but matches none of Kubernetes' keys.
+func (c *CompletedConfig) warnOfAliases(flag, list string) {
+	for element := range strings.SplitSeq(list, ",") {
+		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")
+		if !ok || strings.Contains(name, "/") {
+			continue
+		}
+		if plural := objects.Resource(name); plural != name {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s: %q has no effect on Kubernetes' %s; write %q", flag, name, plural, plural))
+		}
+	}
+}
