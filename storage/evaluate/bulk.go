@@ -39,7 +39,7 @@ type keyCount struct {
 // recountLimit returns how many changes recount may examine. After a few attempts the limit doubles with each further
 // one. Otherwise steady writes could keep the request from ever succeeding.
 func (c *keyCount) recountLimit() int {
-	const freeAttempts, maxDoublings = 4, 8
+	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
 }
 

@@ -167,8 +167,10 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 		if n++; n > limit {
 			return false, nil
 		}
-		if n%stepsPerCheck == 0 && ctx.Err() != nil {
-			return false, ctx.Err()
+		if n%stepsPerCheck == 0 {
+			if s.worked.Add(1); ctx.Err() != nil {
+				return false, ctx.Err()
+			}
 		}
 		key, err := it.ValueAndErr()
 		if err != nil {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"strconv"
 	"strings"
 	"testing"
 
@@ -156,7 +157,7 @@ func TestConsole(t *testing.T) {
 	b.click("Keys", "configmaps/")
 	for typed, want := range map[string]string{"2020-01-15 12:00": "2020-01-15T11:00:00Z", "2020-07-15": "2020-07-14T22:00:00Z"} {
 		require.Equal(t, want, get(b, chromedp.Evaluate[string](
-			`(e => (e.value = `+quoted(typed)+`, new FormData(e.form).get("at")))(document.querySelector("main [name=at]"))`)))
+			`(e => (e.value = `+strconv.Quote(typed)+`, new FormData(e.form).get("at")))(document.querySelector("main [name=at]"))`)))
 	}
 
 	// The Live page shows changes as they happen, including kube-apiserver's lease renewals.

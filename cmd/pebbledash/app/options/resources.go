@@ -10,7 +10,7 @@ import (
 // warnOfAliases warns if a flag's list of resource#value elements has a singular or short name, such as secret or
 // deploy. Such a name is valid, but matches none of Kubernetes' keys.
 func (c *CompletedConfig) warnOfAliases(flag, list string) {
-	for element := range strings.SplitSeq(list, ",") {
+	for element := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ';' }) {
 		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")
 		if !ok || strings.Contains(name, "/") {
 			continue

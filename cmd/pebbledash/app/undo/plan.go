@@ -51,8 +51,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps the old UID of an object that is left to its controller to that object's owners. It omits pods,
-	// whose claims are not meant to outlive them.
+	// ownersByUID maps the old UID of an object that is left to its controller to that object's owners. It omits pods
+	// and objects that run once, because their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -98,7 +98,7 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	if s.Action == Follow && c.Deleted && kindOf(s.old) != "Pod" {
+	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
