@@ -231,9 +231,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes into r.changes. It takes either all changes of a revision or none. The round
-// covers at least the first revision after r.last. The exception is a revision that has too many changes for
-// one round (see cutLong).
+// list reads the round's changes into r.changes. It reads whole revisions, and at least one. If a single revision has
+// too many changes for one round, list reads only a part of it (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())

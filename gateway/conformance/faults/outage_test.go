@@ -116,8 +116,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 	return s.outage(ctx, nil, s.rounds%2 == 1)
 }
 
-// killAfterChange makes several membership changes. Right after one of them, it kills all members. n selects
-// whether the kill follows a promotion, a removal or an addition.
+// killAfterChange kills all members right after a membership change. Depending on n, that change is a promotion, a
+// removal or an addition.
 func killAfterChange(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	change := []string{memberPromoted, memberRemoved, memberAdded}[n%3]
