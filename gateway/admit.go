@@ -16,7 +16,7 @@ import (
 )
 
 // This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
-// go through admit. RangeStream goes through admittedKV, because only its handler sees the request.
+// go through admit. RangeStream goes through admitStream, because only its handler sees the request.
 
 // admit runs a call once it is admitted. A long list holds its seats until its answer is sent. Any other call holds its
 // seats until its handler returns.
@@ -25,10 +25,8 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 		return handler(ctx, req)
 	}
 	v := s.cfg.Admission.Arrive(method, req)
-	if !v.Admitted() {
-		if err := s.waitForSeat(ctx, &v, req); err != nil {
-			return nil, err
-		}
+	if err := s.waitForSeat(ctx, &v, req); err != nil {
+		return nil, err
 	}
 	if v.IsList() {
 		return s.serveList(ctx, v, req, handler)
@@ -39,6 +37,9 @@ func (s *Server) admit(ctx context.Context, method string, req any, handler grpc
 
 // waitForSeat blocks until a call is admitted or refused.
 func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) error {
+	if v.Admitted() {
+		return nil
+	}
 	s.trace(ctx).Mark(tracing.Queued)
 	err := v.Wait(ctx, req)
 	s.waitEnded(ctx, req, err)
@@ -166,7 +167,7 @@ func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req a
 		if _, err := s.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
 		}
-		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || s.headers.raft.Leader() != 0 {
+		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || s.store.Leader() != 0 {
 			return err
 		}
 		v.ReleaseProcessor() // The quorum may have been lost during the wait for the processor.
@@ -182,22 +183,17 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// admittedKV wraps the KV service to apply admission control to RangeStream.
-type admittedKV struct{ *kvServer }
-
-// RangeStream waits for admission and serves the call. It holds the call's seats until the last chunk is passed
+// admitStream calls send once a RangeStream call is admitted. The call holds its seats until its last chunk is passed
 // to gRPC.
-func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
+func (s *Server) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	if s.cfg.Admission == nil {
-		return s.kvServer.RangeStream(r, stream)
+		return send(r, stream)
 	}
 	v := s.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
-	if !v.Admitted() {
-		if err := s.waitForSeat(stream.Context(), &v, r); err != nil {
-			return err
-		}
+	if err := s.waitForSeat(stream.Context(), &v, r); err != nil {
+		return err
 	}
-	held := &heldStream{ServerStreamingServer: stream, heldVisit: heldVisit{visit: v}}
+	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}}
 	held.share = cpuShare{visit: &v, noProcessor: true}
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
@@ -209,7 +205,7 @@ func (s admittedKV) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingS
 		held.share.noProcessor = false
 		defer held.share.release()
 	}
-	err := s.kvServer.RangeStream(r, held)
+	err := send(r, held)
 	if err == nil {
 		held.visit.RecordListSize(held.count, held.keys, held.bytes)
 	}

@@ -93,7 +93,7 @@ func (c *asyncCall) decode() bool {
 	default:
 		r := new(pb.RangeRequest)
 		c.req = r
-		return c.server.asyncStore.CanReadLocally() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
+		return c.server.store.CanReadLocally() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
 	}
 }
 
@@ -132,7 +132,7 @@ func (c *asyncCall) abandon(err error) {
 		return
 	}
 	c.proposal.GiveUp()
-	c.server.asyncStore.ObserveAbandonedWrite()
+	c.server.store.ObserveAbandonedWrite()
 	if errors.Is(err, transport.ErrTimeLimit) {
 		err = rpctypes.ErrGRPCTimeout
 	}

@@ -102,7 +102,7 @@ func newAsyncRig(t *testing.T, cfg Config, prepare ...func(*Server)) *asyncRig {
 	for _, f := range prepare {
 		f(r.server)
 	}
-	r.server.grpc.(*transport.Server).HandleDirect(func(calls []*transport.Call) {
+	r.server.grpc.(*transport.Server).HandleBatch(func(calls []*transport.Call) {
 		if instead := r.serveHook.Load(); instead != nil {
 			(*instead)(calls)
 			return

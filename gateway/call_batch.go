@@ -1,14 +1,12 @@
 package gateway
 
 import (
-	"errors"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -27,18 +25,15 @@ type callBatch struct {
 	deadline time.Time
 }
 
-// enableAsync makes t pass calls of the KV service to serveBatch, if the store supports batches.
+// enableAsync makes t pass calls of the KV service to serveBatch.
 func (s *Server) enableAsync(t *transport.Server) {
-	if m, ok := s.store.(*member.Member); ok {
-		s.asyncStore = m
-		s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
-		t.HandleDirect(func(calls []*transport.Call) { s.serveBatch(calls) },
-			pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
-	}
+	s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
+	t.HandleBatch(func(calls []*transport.Call) { s.serveBatch(calls) },
+		pb.KV_Range_FullMethodName, pb.KV_Put_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName)
 }
 
 func (s *Server) newBatch() callBatch {
-	return callBatch{server: s, writes: s.asyncStore.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
+	return callBatch{server: s, writes: s.store.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
 // serveBatch starts the calls that arrived in one read from a connection. It does not block. It returns how
@@ -126,13 +121,12 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 		if c.settled.Swap(true) {
 			continue
 		}
-		l.server.asyncStore.ObserveWrite(p)
+		l.server.store.ObserveWrite(p)
 		took := now.Sub(c.began)
 		res, err := p.Outcome()
 		switch {
-		case errors.Is(err, group.ErrNotSequencer), errors.Is(err, evaluate.ErrMultiGroup), errors.Is(err, evaluate.ErrMirroring),
-			errors.Is(err, evaluate.ErrRecordsChanged):
-			go c.finishBlocking() // The write had no effect, so it can run again.
+		case member.MustRetry(err):
+			go c.finishBlocking()
 		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
 			// This call needs slow work: ending a trace, logging a slow call, or encoding a large response. Use
 			// another goroutine, so that the other writes are not delayed.

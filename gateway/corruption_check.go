@@ -26,7 +26,7 @@ func (s *Server) monitorCorruption() {
 				continue
 			}
 		}
-		if s.headers.raft.Leader() != s.headers.memberID {
+		if s.store.Leader() != s.headers.memberID {
 			continue
 		}
 		compacted = s.store.Compacted()

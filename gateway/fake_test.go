@@ -24,6 +24,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -71,7 +72,6 @@ type fakeStore struct {
 var (
 	_ Store = (*fakeStore)(nil)
 	_ Store = (*member.Member)(nil)
-	_       = raftStatus((*member.Member)(nil))
 )
 
 const (
@@ -99,6 +99,13 @@ func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked member.Table
 	}
 	return f.do(ctx, op)
 }
+
+// NewWriteBatch returns a batch that accepts no write, so that every write reaches Do.
+func (f *fakeStore) NewWriteBatch() member.WriteBatch { return member.WriteBatch{} }
+func (f *fakeStore) ObserveWrite(*group.Proposal)     {}
+func (f *fakeStore) ObserveAbandonedWrite()           {}
+func (f *fakeStore) CanReadLocally() bool             { return true }
+func (f *fakeStore) Checks() []member.Check           { return nil }
 
 func (f *fakeStore) Alive([]byte) error { return f.aliveErr }
 

@@ -5,26 +5,19 @@ import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 // A headers value fills in the response header of every answer.
 type headers struct {
 	clusterID, memberID uint64
-	raft                raftStatus
-	// revision returns the store's current revision, for answers that have no revision of their own.
-	revision func() int64
+	store               Store
 }
 
 func newHeaders(store Store) headers {
 	st := store.Status()
-	return headers{
-		clusterID: st.ClusterID,
-		memberID:  st.MemberID,
-		raft:      raftStatusOf(store),
-		revision:  store.Revision,
-	}
+	return headers{clusterID: st.ClusterID, memberID: st.MemberID, store: store}
 }
 
 // fill sets all fields of h, and returns h. revision must be the revision of the store's answer, or 0 for the
 // current revision. Any other revision might be unsafe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
-		revision = hs.revision()
+		revision = hs.store.Revision()
 	}
 	h.Revision = revision
 	return hs.fillMember(h)
@@ -35,7 +28,7 @@ func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader
 func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.ClusterId = hs.clusterID
 	h.MemberId = hs.memberID
-	h.RaftTerm = hs.raft.Term()
+	h.RaftTerm = hs.store.Term()
 	return h
 }
 

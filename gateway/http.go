@@ -122,12 +122,10 @@ func (s *Server) ignoresCommonName(r *http.Request) bool {
 	})
 }
 
-// storeChecks returns the store's own readiness checks, if it has any.
+// storeChecks returns the store's own readiness checks.
 func (s *Server) storeChecks() (checks []health.Check) {
-	if checker, ok := s.store.(interface{ Checks() []member.Check }); ok {
-		for _, c := range checker.Checks() {
-			checks = append(checks, health.Check{Name: c.Name, Run: c.Run})
-		}
+	for _, c := range s.store.Checks() {
+		checks = append(checks, health.Check{Name: c.Name, Run: c.Run})
 	}
 	return checks
 }
@@ -139,7 +137,7 @@ var healthKey = []byte("health")
 type probeTarget struct{ *Server }
 
 func (p probeTarget) Alive() error    { return toGRPC(p.store.Alive(healthKey)) }
-func (p probeTarget) HasLeader() bool { return p.headers.raft.Leader() != 0 }
+func (p probeTarget) HasLeader() bool { return p.store.Leader() != 0 }
 func (p probeTarget) IsLearner() bool { return p.store.Status().IsLearner }
 
 func (p probeTarget) Alarms() (names []string) {

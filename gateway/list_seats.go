@@ -74,7 +74,7 @@ func (p *markPool) Put(b *[]byte) {
 // heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent. It releases its
 // cpuShare during each send, so that another list can run.
 type heldStream struct {
-	grpc.ServerStreamingServer[pb.RangeStreamResponse]
+	grpc.ServerStream
 	heldVisit
 	share              cpuShare
 	count, keys, bytes int64
@@ -88,7 +88,7 @@ func (s *heldStream) SendMsg(m any) error {
 		s.count = max(s.count, c.count) // Only the last chunk has the count.
 	}
 	s.share.release()
-	err := s.ServerStreamingServer.SendMsg(m)
+	err := s.ServerStream.SendMsg(m)
 	if err == nil {
 		err = s.share.acquire(s.Context())
 	}

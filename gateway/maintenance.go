@@ -99,7 +99,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
-	leader := s.headers.raft.Leader()
+	leader := s.store.Leader()
 	if leader != s.headers.memberID {
 		return nil, rpctypes.ErrGRPCNotLeader
 	}

@@ -54,6 +54,10 @@ func (e streamError) Unwrap() error { return e.error }
 // RangeStream is like Range, but sends the answer in chunks. Only the last chunk has the fields Header,
 // More and Count, so the merged chunks equal the answer of Range.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
+	return s.admitStream(r, stream, s.sendChunks)
+}
+
+func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) error {
 	if s.isSuspect() {
 		return rpctypes.ErrGRPCCorrupt
 	}

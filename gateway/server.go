@@ -32,7 +32,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 const (
@@ -46,8 +45,6 @@ const (
 type Server struct {
 	cfg   Config
 	store Store
-	// asyncStore is the store as a *member.Member, or nil if the store has another type. Only asyncCalls need it.
-	asyncStore *member.Member
 	// reader answers the asyncCalls that are reads.
 	reader  *batchReader
 	log     *slog.Logger
@@ -127,7 +124,7 @@ func New(cfg Config, store Store) *Server {
 	watch, migration := newWatchServer(s), newMigrationServer(s)
 	s.history = newHistoryServer(s)
 	for _, g := range [...]grpcServer{s.grpc, s.inner} {
-		pb.RegisterKVServer(g, admittedKV{&kvServer{Server: s}})
+		pb.RegisterKVServer(g, &kvServer{Server: s})
 		pb.RegisterWatchServer(g, watch)
 		pb.RegisterLeaseServer(g, &leaseServer{Server: s})
 		pb.RegisterClusterServer(g, &clusterServer{Server: s})

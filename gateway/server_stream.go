@@ -23,7 +23,7 @@ const leaderlessTimeouts = 3
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)
-	if s.headers.raft.IsLearner() && info.FullMethod != pb.Maintenance_Snapshot_FullMethodName && info.FullMethod != backuppb.Backup_Create_FullMethodName {
+	if s.store.IsLearner() && info.FullMethod != pb.Maintenance_Snapshot_FullMethodName && info.FullMethod != backuppb.Backup_Create_FullMethodName {
 		return rpctypes.ErrGRPCNotSupportedForLearner // As in etcd.
 	}
 	return handler(srv, wrapped)
@@ -145,7 +145,7 @@ func (s *Server) monitorLeader() {
 			return
 		case <-ticker.C():
 		}
-		if s.headers.raft.Leader() != 0 {
+		if s.store.Leader() != 0 {
 			missed = 0
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -18,6 +19,14 @@ type Store interface {
 	// Do runs a write, and returns when its effects are committed and applied here. If the given TableVersion is out of
 	// date, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
+	// NewWriteBatch returns an empty batch, for writes that must not block. ObserveWrite or ObserveAbandonedWrite must
+	// be called for each write that the batch accepts.
+	NewWriteBatch() member.WriteBatch
+	ObserveWrite(p *group.Proposal)
+	ObserveAbandonedWrite()
+
+	// CanReadLocally reports whether a linearizable read needs no other member.
+	CanReadLocally() bool
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
 	// has to wait too long.
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
@@ -53,6 +62,12 @@ type Store interface {
 	LeaseKeys(id int64) ([][]byte, error)
 
 	Status() member.Status
+	// Leader, Term and IsLearner return fields of the Status. Every call needs them, so they must not take a lock.
+	Leader() uint64
+	Term() uint64
+	IsLearner() bool
+	// Checks returns the store's readiness checks.
+	Checks() []member.Check
 	auth.Members
 	HashKV(ctx context.Context, rev int64) (member.HashResult, error)
 	Hash(ctx context.Context) (hash uint32, revision int64, err error)
@@ -93,26 +108,4 @@ type Store interface {
 	MoveLeader(ctx context.Context, to uint64) error
 	// CompactWait waits until the compaction at rev has deleted its superseded versions.
 	CompactWait(ctx context.Context, rev int64) error
-}
-
-// raftStatus provides the parts of raft's status that every call needs. A Store should implement it with atomic loads.
-// If the Store lacks these methods, each call fetches the whole Status.
-type raftStatus interface {
-	Leader() uint64
-	Term() uint64
-	IsLearner() bool
-}
-
-// raftStatusFallback implements raftStatus by calling Store.Status.
-type raftStatusFallback struct{ Store }
-
-func (s raftStatusFallback) Leader() uint64  { return s.Status().Leader }
-func (s raftStatusFallback) Term() uint64    { return s.Status().Term }
-func (s raftStatusFallback) IsLearner() bool { return s.Status().IsLearner }
-
-func raftStatusOf(store Store) raftStatus {
-	if r, ok := store.(raftStatus); ok {
-		return r
-	}
-	return raftStatusFallback{store}
 }

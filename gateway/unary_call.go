@@ -68,7 +68,7 @@ func (c *unaryCall) recoverPanic(err *error) {
 
 // checkAvailable refuses the requests that a learner cannot serve, or that the CORRUPT alarm forbids.
 func (s *Server) checkAvailable(req any) error {
-	if s.headers.raft.IsLearner() && !servedByLearner(req) {
+	if s.store.IsLearner() && !servedByLearner(req) {
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
 	if s.IsCorrupt() && s.refusedWhenCorrupt(req) {

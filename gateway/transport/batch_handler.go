@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// HandleDirect registers a batch handler for the given methods. Calls that arrive in one socket read form one batch,
+// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form one batch,
 // and get no goroutines of their own. The handler usually runs on the connection's reader, and must not block.
 //
 // The handler must do one of two things with each call:
@@ -13,15 +13,15 @@ import (
 //   - Answer the call exactly once through Answers. This may happen later, on another goroutine.
 //
 // REQUIRES: Server.Serve has not been called.
-func (s *Server) HandleDirect(handler func(calls []*Call), methods ...string) {
-	s.direct = handler
+func (s *Server) HandleBatch(handler func(calls []*Call), methods ...string) {
+	s.batchHandler = handler
 	for _, name := range methods {
-		s.methods[name].direct = true
+		s.methods[name].batched = true
 	}
 }
 
 // Message returns the encoded request. The bytes are never overwritten, so the caller may keep
-// them. REQUIRES: the direct handler has not returned.
+// them. REQUIRES: the batch handler has not returned.
 func (s *Call) Message() []byte {
 	s.copyBody()
 	return s.body[messagePrefix:]
@@ -30,9 +30,9 @@ func (s *Call) Message() []byte {
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve hands a call from a direct handler (see HandleDirect) over to the registered service.
+// Serve hands a call from a batch handler (see HandleBatch) over to the registered service.
 //
-// REQUIRES: the call is unanswered, and the direct handler has not returned.
+// REQUIRES: the call is unanswered, and the batch handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
 // ErrTimeLimit reports that a call has outlasted the time limit given to OnEnd.
@@ -72,7 +72,7 @@ func (s *Call) notifyEnded(err error) {
 // Flush writes all pending answers on the call's connection, from any batch of Answers. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
-// Answers batches the answers to direct calls, so that each connection needs one write. It is not
+// Answers collects the answers of a batch handler, so that each connection needs one write. It is not
 // safe for concurrent use.
 type Answers struct{ conns []*conn }
 

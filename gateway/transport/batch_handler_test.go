@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestDirect checks a direct handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
+// TestBatchHandler checks a batch handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
 // Others are passed on to the registered gRPC service.
-func TestDirect(t *testing.T) {
+func TestBatchHandler(t *testing.T) {
 	type asked struct {
 		call  *Call
 		value *wrapperspb.BytesValue
@@ -30,7 +30,7 @@ func TestDirect(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
-	srv.HandleDirect(func(calls []*Call) {
+	srv.HandleBatch(func(calls []*Call) {
 		for i, c := range calls {
 			if i%5 == 4 {
 				c.Serve()
@@ -96,14 +96,14 @@ func TestDirect(t *testing.T) {
 	require.NoError(t, <-served)
 }
 
-// TestDirectEnds checks that a call's handler gets exactly one notification when the client stops waiting.
-func TestDirectEnds(t *testing.T) {
+// TestBatchHandlerEnds checks that a call's handler gets exactly one notification when the client stops waiting.
+func TestBatchHandlerEnds(t *testing.T) {
 	l := listen(t)
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
 	ended := make(chan error, 10)
 	begun := make(chan struct{}, 10)
-	srv.HandleDirect(func(calls []*Call) {
+	srv.HandleBatch(func(calls []*Call) {
 		for _, c := range calls {
 			at := now().Add(time.Hour)
 			if string(c.Message()) == string(message("soon")[messagePrefix:]) {

@@ -16,7 +16,7 @@ func BenchmarkRequests(b *testing.B) {
 			srv := New(Config{})
 			srv.RegisterService(&echoDesc, &echo{})
 			taken := 0
-			srv.HandleDirect(func(calls []*Call) {
+			srv.HandleBatch(func(calls []*Call) {
 				var answers Answers
 				for _, c := range calls {
 					taken += len(c.Message())

@@ -23,7 +23,7 @@ import (
 func TestEmptyFrameBeforeMessage(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
-	srv.HandleDirect(func(calls []*Call) {
+	srv.HandleBatch(func(calls []*Call) {
 		for _, c := range calls {
 			c.Serve()
 		}
@@ -54,7 +54,7 @@ func TestMessageIsKept(t *testing.T) {
 	srv := New(Config{})
 	srv.RegisterService(&echoDesc, &echo{})
 	taken := make(chan []byte, 1)
-	srv.HandleDirect(func(calls []*Call) {
+	srv.HandleBatch(func(calls []*Call) {
 		require.Len(t, calls, 1)
 		m := calls[0].Message()
 		if in := &calls[0].conn.in; in.buffer != nil {

@@ -104,8 +104,8 @@ type Server struct {
 	// services and methods do not change after Serve is called.
 	services map[string]*service
 	methods  map[string]*method
-	// direct is the handler registered with HandleDirect.
-	direct func([]*Call)
+	// batchHandler is the handler registered with HandleBatch.
+	batchHandler func([]*Call)
 	// streamKey is the context key under which gRPC looks up the transport's stream.
 	streamKey any
 	// work passes calls to idle workers.
@@ -143,8 +143,8 @@ type method struct {
 	service any
 	unary   *grpc.MethodDesc
 	stream  *grpc.StreamDesc
-	// direct is set if the method's calls go to Server.direct.
-	direct bool
+	// batched is set if the method's calls go to Server.batchHandler.
+	batched bool
 }
 
 // New returns a server without services. The caller must call Stop or GracefulStop.
@@ -313,21 +313,21 @@ func (s *Server) serveConn(raw net.Conn) {
 
 // start dispatches the given calls to their handlers.
 func (c *conn) start(ready []*Call) {
-	direct := ready[:0]
+	batch := ready[:0]
 	for _, s := range ready {
 		switch {
 		case s.request.http:
 			go s.serveHTTP()
 		case s.incoming != nil:
 			go s.serveStream()
-		case s.request.method.direct && s.body[0] == 0 && s.compressor == nil && !s.answerDropped:
-			direct = append(direct, s)
+		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil && !s.answerDropped:
+			batch = append(batch, s)
 		default:
 			c.server.assign(s)
 		}
 	}
-	if len(direct) > 0 {
-		c.server.direct(direct)
+	if len(batch) > 0 {
+		c.server.batchHandler(batch)
 	}
 }
 

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"errors"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -9,7 +10,8 @@ import (
 )
 
 // A WriteBatch collects writes that arrive together, to submit them in one step. Each write's outcome is delivered
-// through its group.Proposal. No method blocks. A WriteBatch is not safe for concurrent use.
+// through its group.Proposal. No method blocks. A WriteBatch is not safe for concurrent use. The zero
+// value accepts no write.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.
@@ -28,14 +30,12 @@ func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 //   - this member may have been replaced as the sequencer while its process was paused;
 //   - the table may have changed.
 //
-// The caller must also retry with Member.Do if the outcome is group.ErrNotSequencer, evaluate.ErrMultiGroup or
-// evaluate.ErrRecordsChanged. In these cases the request had no effect.
-//
-// If Add returns true, the caller must later call either Member.ObserveWrite or Member.ObserveAbandonedWrite.
+// If Add returns true, the caller must later call either Member.ObserveWrite or Member.ObserveAbandonedWrite. It must
+// also check the outcome with MustRetry.
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 	wp := b.writes
 	switch {
-	case !isShort(p.Op):
+	case wp == nil, !isShort(p.Op):
 	case !wp.seq.isLocal.Load():
 		ok = b.addRemote(p, checked)
 	default:
@@ -45,6 +45,13 @@ func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 		wp.metrics.pendingWrites.Add(1)
 	}
 	return ok
+}
+
+// MustRetry reports whether a write that failed with err in a WriteBatch must be repeated with Member.Do. Such a write
+// had no effect.
+func MustRetry(err error) bool {
+	return errors.Is(err, group.ErrNotSequencer) || errors.Is(err, evaluate.ErrMultiGroup) ||
+		errors.Is(err, evaluate.ErrMirroring) || errors.Is(err, evaluate.ErrRecordsChanged)
 }
 
 // isShort reports whether op is a put, a delete of a single key, or a transaction without range deletes.
