@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bytes"
 	"slices"
 
 	"google.golang.org/grpc"
@@ -59,7 +60,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: chunk}); err != nil {
+		// Copy the chunk: p may be Pebble's memory, and a stalled Send reads its message after it has returned.
+		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}
 	}

@@ -74,3 +74,23 @@ func wantAll(announced *backuppb.Files) *backuppb.CreateRequest {
 	}
 	return all
 }
+
+// keepingStream keeps the last message, as a stalled send does.
+type keepingStream struct {
+	changesStream
+	kept *backuppb.ChangesResponse
+}
+
+func (s *keepingStream) Send(m *backuppb.ChangesResponse) error {
+	s.kept = m
+	return errStalled
+}
+
+// The store frees a value once it has written it. So a message must not refer to the store's memory.
+func TestChangesAreCopied(t *testing.T) {
+	stream, value := new(keepingStream), []byte("value")
+	_, err := changesSender{stream, func() error { return nil }}.Write(value)
+	require.ErrorIs(t, err, errStalled)
+	clear(value)
+	require.Equal(t, "value", string(stream.kept.Chunk))
+}

@@ -65,7 +65,7 @@ func (s *Server) guardStream(method string, stream grpc.ServerStream) grpc.Serve
 	return &guardedStream{stream, s.stallGuard(method)}
 }
 
-// SendMsg implements grpc.ServerStream.
+// SendMsg implements grpc.ServerStream. NB: after an error, another goroutine may still read m.
 func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
 		s.left = nextStallBudget(s.left, 0)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
@@ -18,6 +19,7 @@ import (
 // memtables.
 func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	client := backuppb.NewBackupClient(conn)
+	caughtUp := catchUp(ctx, conn)
 	stream, err := client.Create(ctx)
 	if err != nil {
 		return err
@@ -31,6 +33,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errors.New("the server's first message does not describe a backup")
 	}
 	m := manifestOf(head)
+	m.Unconfirmed = !caughtUp
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
 		m.MemberTime = time.UnixMilli(head.Time).UTC()
@@ -53,6 +56,17 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return ctx.Err()
 	}
 	return nil
+}
+
+// catchUpLimit is how long a member may take to catch up with its cluster before a full backup.
+const catchUpLimit = 5 * time.Second
+
+// catchUp makes a linearizable read, and reports whether it has succeeded. The member then has all acknowledged writes.
+func catchUp(ctx context.Context, conn *grpc.ClientConn) bool {
+	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
+	defer cancel()
+	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
+	return err == nil
 }
 
 // askHash asks the member for its hash at the backup's revision. It returns nil if the request fails, or if a

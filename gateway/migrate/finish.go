@@ -225,6 +225,11 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
+	unlock, err := m.lockWorkDir()
+	if err != nil {
+		return u, err
+	}
+	defer unlock()
 	// Use a fixed name, so that the next run removes any file that a killed process has left behind.
 	path := m.snapshotPath() + ".users"
 	defer func() { err = errors.Join(err, removeSnapshot(path)) }()

@@ -6,10 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -175,18 +173,11 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 
 // prepare brings the destination to the source's current revision.
 func (m *mirror) prepare(ctx context.Context) error {
-	// Lock the work directory. Otherwise a second migration could overwrite the snapshot file, or fetch a snapshot
-	// needlessly.
-	dir, err := os.Open(m.cfg.WorkDir)
+	unlock, err := m.lockWorkDir()
 	if err != nil {
 		return err
 	}
-	defer func() { _ = dir.Close() }()
-	// Some network file systems cannot lock a directory, so ignore all errors except EWOULDBLOCK. If there is no
-	// lock and two processes write the snapshot at once, the check of the snapshot's hash detects the damage.
-	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
-		return transientError("another migration is using the same work directory and is still copying data")
-	}
+	defer unlock()
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
@@ -300,6 +291,8 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	m.batch, err = m.newBatch(ctx, st.GetHeader().GetRevision())
 	return err
 }
+
+var errAborted = errors.New("the migration was aborted, and the destination accepts writes")
 
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
@@ -416,6 +409,9 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 	}
 	if err := m.checkNotFinished(ctx, st); err != nil {
 		return err
+	}
+	if !st.On {
+		return errAborted
 	}
 	if st.NoRoom != "" || m.noRoom != "" {
 		m.noRoom = checkSpace(ctx, m.cfg.To)

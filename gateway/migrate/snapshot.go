@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -108,6 +109,22 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 		err = os.Rename(part, path)
 	}
 	return err
+}
+
+// lockWorkDir keeps a second migration from overwriting a snapshot file, or from fetching a snapshot needlessly.
+func (m *mirror) lockWorkDir() (unlock func(), err error) {
+	dir, err := os.Open(m.cfg.WorkDir)
+	if err != nil {
+		return nil, err
+	}
+	unlock = func() { _ = dir.Close() }
+	// Some network file systems cannot lock a directory, so ignore all errors except EWOULDBLOCK. If there is no
+	// lock and two processes write the snapshot at once, the check of the snapshot's hash detects the damage.
+	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
+		unlock()
+		return nil, transientError("another migration is using the same work directory and is still copying data")
+	}
+	return unlock, nil
 }
 
 func removeSnapshot(path string) error {

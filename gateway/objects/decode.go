@@ -32,6 +32,8 @@ var (
 	ErrNoObject = errors.New("not a Kubernetes object")
 	// ErrMetadataOnly means that only the metadata of an object can be read.
 	ErrMetadataOnly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
+
+	errDamaged = errors.New("the value begins like a Kubernetes object, but cannot be decoded")
 )
 
 // EncryptedError means that kube-apiserver has encrypted a value.
@@ -53,20 +55,20 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	if err != nil {
 		return nil, err
 	}
-	obj := &unstructured.Unstructured{}
+	obj, failure := &unstructured.Unstructured{}, errDamaged
 	switch {
 	case bytes.HasPrefix(value, protobufMagic):
 		obj, err = fromProtobuf(value)
 	case bytes.HasPrefix(value, cborMagic):
 		err = direct.Unmarshal(value, &obj.Object)
 	default:
-		err = utiljson.Unmarshal(value, &obj.Object)
+		err, failure = utiljson.Unmarshal(value, &obj.Object), ErrNoObject
 	}
 	switch {
 	case errors.Is(err, ErrTooComplex):
 		return nil, err
 	case err != nil && !errors.Is(err, ErrMetadataOnly):
-		return nil, fmt.Errorf("%w: %w", ErrNoObject, err)
+		return nil, fmt.Errorf("%w: %w", failure, err)
 	case obj.Object == nil:
 		return nil, ErrNoObject
 	case pathBytes(obj.Object, 0, 0) > maxPathBytes:

@@ -87,10 +87,14 @@ func TestDecode(t *testing.T) {
 	var enc *objects.EncryptedError
 	require.ErrorAs(t, err, &enc)
 	require.Equal(t, "aescbc:v1:key1", enc.By)
-	for _, bad := range [][]byte{nil, []byte("text"), []byte("7"), []byte("null"), []byte("k8s\x00nonsense")} {
+	for _, bad := range [][]byte{nil, []byte("text"), []byte("7"), []byte("null")} {
 		_, err := objects.Decode(bad)
 		require.ErrorIs(t, err, objects.ErrNoObject, "%q", bad)
 	}
+	// Callers skip values that are not objects, so a damaged object must get another error.
+	_, err = objects.Decode(value[:len(value)/2])
+	require.ErrorContains(t, err, "cannot be decoded")
+	require.NotErrorIs(t, err, objects.ErrNoObject)
 	for _, bad := range [][]byte{
 		framed(2, value), framed(1, nil), append(framed(0, value), 0), []byte("\x00k8s\x01"), deflated(t, value, len(value)-1), deflated(t, value, len(value)+1),
 		deflated(t, value, 1<<40), deflated(t, value, len(value))[:40],

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -206,6 +208,37 @@ func TestUnfinishedMessages(t *testing.T) {
 	require.LessOrEqual(t, most, maxIncompleteBytes+minMaxFrame)
 	require.Greater(t, most, maxIncompleteBytes/2)
 	requireServed(t, srv)
+}
+
+// TestUnfinishedStreamMessages checks that the incomplete messages of streams count against the same limit.
+func TestUnfinishedStreamMessages(t *testing.T) {
+	const size = maxIncompleteBytes / 8
+	c := &conn{}
+	message := binary.BigEndian.AppendUint32(make([]byte, 1, messagePrefix+size), size-messagePrefix+1)[:size]
+	// begin returns a stream that has received all but the last byte of a message.
+	begin := func() (*incoming, error) {
+		in := &incoming{call: &Call{conn: c}, current: message}
+		_, _, err := in.next(size, false)
+		return in, err
+	}
+	var first *incoming
+	for range 8 {
+		var err error
+		first, err = begin()
+		require.ErrorIs(t, err, errNoMessage)
+	}
+	_, err := begin()
+	require.Equal(t, codes.ResourceExhausted, status.Code(err))
+
+	first.arrived = []byte{0}
+	_, whole, err := first.next(size, false)
+	require.NoError(t, err)
+	require.Len(t, whole, size-messagePrefix+1)
+	_, _, err = first.next(size, false)
+	require.ErrorIs(t, err, errNoMessage)
+	require.Zero(t, cap(first.current), "an idle stream must drop a large buffer")
+	_, err = begin()
+	require.ErrorIs(t, err, errNoMessage, "the finished message has made room")
 }
 
 // TestUnreadAnswersFillBudget checks that the server stops serving a client once its unread answers fill their budget.

@@ -19,9 +19,11 @@ type incoming struct {
 	call *Call
 
 	// current holds the data that the handler is consuming. The unread part is current[at:]. Only the handler uses
-	// these two fields.
+	// these three fields.
 	current []byte
 	at      int
+	// charged is the part of conn.unfinished that this stream has added.
+	charged int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
 	mu      sync.Mutex
@@ -83,20 +85,52 @@ var errNoMessage = errors.New("transport: no complete message is available")
 // and wait is false, it returns errNoMessage.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
-		if rest := in.current[in.at:]; len(rest) >= messagePrefix {
+		rest := in.current[in.at:]
+		if len(rest) >= messagePrefix {
 			n := binary.BigEndian.Uint32(rest[1:])
 			if uint64(n) > uint64(maxSize) {
 				return 0, nil, tooLarge(uint64(n), maxSize).Err()
 			}
 			if whole := messagePrefix + int(n); len(rest) >= whole {
 				in.at += whole
-				return rest[0], rest[messagePrefix:whole], nil
+				return rest[0], rest[messagePrefix:whole], in.charge(0)
 			}
+		}
+		if err := in.charge(len(rest)); err != nil {
+			return 0, nil, err
+		}
+		if len(rest) == 0 && cap(in.current) > 2*streamWindow {
+			in.current, in.at = nil, 0 // An idle stream must not keep the buffer of a large message.
 		}
 		if err := in.take(wait); err != nil {
 			return 0, nil, err
 		}
 	}
+}
+
+// charge counts an incomplete message of n bytes against the connection's limit. A message within the stream's window
+// is not counted.
+func (in *incoming) charge(n int) error {
+	if n <= streamWindow {
+		n = 0
+	}
+	if n == in.charged {
+		return nil
+	}
+	in.charged = n
+	s, c := in.call, in.call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.over {
+		return nil
+	}
+	grown := n - int(s.heldBytes)
+	if grown > 0 && c.unfinished+grown > maxIncompleteBytes {
+		return status.Error(codes.ResourceExhausted, "pebbledash: the connection has too many incomplete requests")
+	}
+	c.unfinished += grown
+	s.heldBytes = int32(n)
+	return nil
 }
 
 // take moves the data from in.arrived to in.current. If wait is set, it blocks until there is data to move.

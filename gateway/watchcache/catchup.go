@@ -121,6 +121,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
+	defer func() { clear(s.hits) }() // The hits would keep their events in memory after the window has dropped them.
 	for {
 		next = max(next, p.seg.base+1) // The last revisions before a segment may have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
@@ -133,6 +134,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 			last = b.revision
 			visited++
 		} else if following != nil && sorted {
+			clear(s.hits)
 			s.hits = p.seg.byKey().find(w.key, w.end, s.hits[:0])
 			for _, hit := range s.hits {
 				e := hit.event

@@ -63,6 +63,8 @@ type Config struct {
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
+	// MaxWatchKeyBytes limits the total length of these watchers' keys and range ends. The default is 512 MiB.
+	MaxWatchKeyBytes int64
 	// MaxStoreReads limits how many streams may read events from the store at once. The default is 4.
 	MaxStoreReads int
 	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
@@ -89,6 +91,7 @@ func (c Config) withDefaults() Config {
 	orDefault(&c.MaxBytes, 256<<20)
 	orDefault(&c.MaxPendingEvents, 1024)
 	orDefault(&c.MaxWatchers, 1_000_000)
+	orDefault(&c.MaxWatchKeyBytes, 512<<20)
 	orDefault(&c.MaxStoreReads, 4)
 	orDefault(&c.ChunkEvents, 1000)
 	orDefault(&c.ChunkBytes, 1<<20)
@@ -107,7 +110,7 @@ func orDefault[T int | int64](v *T, def T) {
 var (
 	// ErrClosed is returned by a Stream after the hub was closed.
 	ErrClosed = errors.New("watchcache: closed")
-	// ErrTooManyWatchers is returned by Stream.Add when Config.MaxWatchers is reached.
+	// ErrTooManyWatchers is returned by Stream.Add when Config.MaxWatchers or Config.MaxWatchKeyBytes is reached.
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
@@ -532,6 +535,7 @@ func (h *Hub) appendLocked() {
 				}
 				sp.fresh = append(sp.fresh, e)
 			}
+			clear(h.found) // Do not keep spans in memory after their watchers have left.
 		}
 		h.appended = b.revision
 	}

@@ -317,6 +317,9 @@ func TestHerd(t *testing.T) {
 			require.Equal(t, minLaggingForSort+1, got[line], line)
 		}
 		require.Len(t, got, len(want))
+		for _, hit := range many.hits[:cap(many.hits)] {
+			require.Nil(t, hit.event, "a stream that has caught up must not keep events")
+		}
 		alone.Close()
 		many.Close()
 	}
@@ -786,15 +789,17 @@ func TestProgressWaitsForHub(t *testing.T) {
 }
 
 func TestLimits(t *testing.T) {
-	r := newRig(t, Config{MaxWatchers: 2})
-	s := r.hub.NewStream()
-	a := r.add(s, "a", "", 0)
-	r.add(s, "a", "", 0)
-	_, _, err := s.Add(Watch{Key: []byte("a")})
-	require.ErrorIs(t, err, ErrTooManyWatchers)
-	s.Remove(a)
-	r.add(s, "a", "", 0)
-	require.Panics(t, func() { r.hub.Start(r.store, 1) })
+	for _, cfg := range []Config{{MaxWatchers: 2}, {MaxWatchKeyBytes: 4}} {
+		r := newRig(t, cfg)
+		s := r.hub.NewStream()
+		a := r.add(s, "a", "b", 0)
+		r.add(s, "a", "b", 0)
+		_, _, err := s.Add(Watch{Key: []byte("a")})
+		require.ErrorIs(t, err, ErrTooManyWatchers)
+		s.Remove(a)
+		r.add(s, "a", "b", 0)
+		require.Panics(t, func() { r.hub.Start(r.store, 1) })
+	}
 }
 
 func TestClose(t *testing.T) {

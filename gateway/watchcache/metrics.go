@@ -15,7 +15,7 @@ import (
 // counts holds the values of the metrics. Prometheus reads them at scrape time, so an update costs only an atomic
 // addition.
 type counts struct {
-	watchers, streams, behind                      atomic.Int64
+	watchers, keyBytes, streams, behind            atomic.Int64
 	pending, sent                                  atomic.Int64
 	overruns                                       atomic.Int64
 	caughtUpWindow, caughtUpHistory, caughtUpStore atomic.Int64
@@ -48,6 +48,7 @@ func (h *Hub) register(reg prometheus.Registerer) {
 	our("window_limit_bytes", "Maximum bytes of recent events to keep in memory (the limit for window_bytes).", h.window.limit)
 	our("window_events", "Recent events in memory.", h.window.events.Load)
 	our("watchers_limit", "Maximum number of watchers (the limit for etcd_debugging_mvcc_watcher_total).", func() int64 { return h.cfg.MaxWatchers })
+	our("watch_key_bytes", "Total length of the watchers' keys and range ends.", h.keyBytes.Load)
 	our("lag_revisions", "Revisions that have reached the watch cache but have not been distributed to watchers yet.", h.lag)
 	count := func(name, help string, value *atomic.Int64, labels prometheus.Labels) {
 		auto.NewCounterFunc(prometheus.CounterOpts{

@@ -25,6 +25,8 @@ const (
 	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
 	// belong to no resource.
 	maxResources = 4096
+	// maxPathBytes limits the length of a cached resource's path. A client chooses the path, and no budget counts it.
+	maxPathBytes = 1024
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.
 	loadAfter = 2
@@ -121,10 +123,10 @@ func (rs *resources) close() {
 // get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// getOrCreate returns the resource of a path, creating it if needed. It returns nil for a nil path, for a path whose
-// cache is disabled, and when maxResources is reached.
+// getOrCreate returns the resource of a path, creating it if needed. It returns nil if the path is nil or too long,
+// if its cache is disabled, or if maxResources is reached.
 func (rs *resources) getOrCreate(path []byte) *resource {
-	if path == nil {
+	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
 	// The publisher skips an event if getOrCreate returns nil. Such a resource must not appear later with a history that

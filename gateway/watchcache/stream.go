@@ -210,8 +210,10 @@ func (s *Stream) unlockAndWake() {
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
 	// NB: increment h.watchers before loading the current revision; see Publish.
-	if n := h.watchers.Add(1); n > h.cfg.MaxWatchers {
+	size := int64(len(watch.Key) + len(watch.End))
+	if n, total := h.watchers.Add(1), h.keyBytes.Add(size); n > h.cfg.MaxWatchers || total > h.cfg.MaxWatchKeyBytes {
 		h.watchers.Add(-1)
+		h.keyBytes.Add(-size)
 		return nil, 0, ErrTooManyWatchers
 	}
 	// The published revision may lag behind the revision that the store has acknowledged.
@@ -263,6 +265,7 @@ func (s *Stream) Remove(w *Watcher) {
 func (s *Stream) forget(w *Watcher) {
 	w.removed = true
 	s.hub.watchers.Add(-1)
+	s.hub.keyBytes.Add(-int64(len(w.key) + len(w.end)))
 	if w.previous {
 		s.hub.countPrevious(-1)
 	}

@@ -119,3 +119,14 @@ func TestLimitIsCheckedUnderTheLock(t *testing.T) {
 	rs.mu.Unlock()
 	require.Nil(t, <-created)
 }
+
+// A resource with a very long path is not cached. Its watchers still get all events.
+func TestLongPathIsNotCached(t *testing.T) {
+	r := newRig(t, Config{Resources: route.Prefix("/registry")})
+	name := "/registry/" + strings.Repeat("x", maxPathBytes)
+	r.put(name + "/a=1")
+	s := r.hub.NewStream()
+	r.add(s, name+"/", name+"0", 2)
+	require.Equal(t, []string{name + "/@2: 2:" + name + "/a=1"}, r.drain(s))
+	require.Empty(t, *r.hub.resources.byPath.Load())
+}

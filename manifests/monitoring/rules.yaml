@@ -29,15 +29,19 @@ groups:
         annotations:
           summary: The cluster has more members than Prometheus has targets.
           description: A pod may be pending, or a member was added and not started.
+      # Release c6eac26 does not report its voters, so the rule falls back on the number of all members.
       - alert: PebbledashQuorumEndangered
         expr: >-
-          sum by (job) (up{job="pebbledash"}) < (count by (job) (up{job="pebbledash"}) + 1) / 2
-          or sum by (job) (up{job="pebbledash"}) < max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"})) / 2
+          sum by (job) (up{job="pebbledash"} unless on (job, instance) etcd_server_is_learner{job="pebbledash"} == 1) * 2 <= (
+            max by (job) (pebbledash_member_voters{job="pebbledash"})
+            or max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"}))
+            or count by (job) (up{job="pebbledash"})
+          )
           or absent(up{job="pebbledash"})
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Less than a majority of the members can be scraped.
+          summary: Less than a majority of the voters can be scraped.
       - alert: PebbledashSequencerMissing
         expr: sum by (job) (pebbledash_reign_is_sequencer{job="pebbledash"}) != 1
         for: 1m
@@ -75,6 +79,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Revisions are handed out, and none is closed on {{ $labels.instance }}: watches and reads wait."
+      - alert: PebbledashMemberLags
+        expr: pebbledash_revline_closed_revision{job="pebbledash"} < on (job) group_left max by (job) (pebbledash_revline_closed_revision{job="pebbledash"} offset 5m)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is more than five minutes behind another member."
       - alert: PebbledashCorrupt
         expr: etcd_debugging_server_alarms{job="pebbledash",alarm_type="CORRUPT"} == 1
         labels: {severity: critical}
@@ -97,6 +107,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of --quota-backend-bytes."
           description: Past it nothing may grow until space is freed and the alarm is disarmed.
+      - alert: PebbledashGroupQuotaNearlyReached
+        expr: pebbledash_member_group_versions_bytes{job="pebbledash"} / on (job, instance, group) pebbledash_gateway_group_quota_bytes{job="pebbledash"} > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has used {{ $value | humanizePercentage }} of its --group-quota-backend-bytes on {{ $labels.instance }}."
       - alert: PebbledashQuotaReached
         expr: etcd_debugging_server_alarms{job="pebbledash",alarm_type="NOSPACE"} == 1
         labels: {severity: critical}
@@ -125,6 +141,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Writes to files of {{ $labels.database }} took more than 5 seconds on {{ $labels.instance }}."
+      - alert: PebbledashDiskHangs
+        expr: pebbledash_member_log_write_running_seconds{job="pebbledash"} > 30
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A write to the raft log of {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
+          description: The member stores nothing meanwhile. If its disk is lost, see docs/operations/replace-member.md.
       - alert: PebbledashWriteStalls
         expr: rate(pebbledash_engine_write_stall_seconds_total{job="pebbledash"}[5m]) > 0.01
         for: 5m

@@ -127,14 +127,7 @@ func open(cfg Config) (*Log, error) {
 		if err != nil {
 			return err
 		}
-		it, err := l.db.NewIter(tableBounds(tableOutbox))
-		if err == nil {
-			if it.Last() {
-				l.sequence = binary.BigEndian.Uint64(it.Key()[1:])
-			}
-			err = it.Close()
-		}
-		if err == nil {
+		if l.sequence, err = l.lastSequence(); err == nil {
 			var floor []byte
 			floor, err = l.readNumber(numberKey(tableFloor, 0))
 			l.floor.Store(int64(binary.BigEndian.Uint64(floor)))

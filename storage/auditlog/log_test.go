@@ -263,3 +263,24 @@ func FuzzDecodeAnswer(f *testing.F) {
 		}
 	})
 }
+
+// The outbox is trimmed even if its sequence numbers come from a clock that was far ahead.
+func TestOutboxAfterClockWasAhead(t *testing.T) {
+	cfg, now := testConfig()
+	l := openIdle(t, cfg)
+	l.sequence = uint64(now.Now().AddDate(1, 0, 0).UnixNano())
+	for range 2 * undatedEntries {
+		l.Add(request(pod, "alice", now.Now(), 0))
+		l.writeQueue()
+	}
+	require.NoError(t, l.trim(t.Context()))
+	it, err := l.db.NewIter(tableBounds(tableOutbox))
+	require.NoError(t, err)
+	entries := 0
+	for ok := it.First(); ok; ok = it.Next() {
+		entries++
+	}
+	require.NoError(t, it.Close())
+	require.Equal(t, undatedEntries, entries)
+	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
+}

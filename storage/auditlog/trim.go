@@ -12,8 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// trimInterval is how often the log deletes old requests.
-const trimInterval = 5 * time.Minute
+const (
+	// trimInterval is how often the log deletes old requests.
+	trimInterval = 5 * time.Minute
+	// undatedEntries is how many outbox entries a trim keeps if their age is unknown.
+	undatedEntries = 100
+)
 
 // maybeTrim trims the log if it may have outgrown its limit.
 func (l *Log) maybeTrim(ctx context.Context) {
@@ -82,8 +86,34 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 			return 0, err
 		}
 	}
-	keep := max(time.Unix(floor*60, 0).UnixNano(), l.cfg.Clock.Now().Add(-l.cfg.CatchUp).UnixNano())
-	return oldest, l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, uint64(keep)))
+	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
+}
+
+// trimOutbox deletes the outbox entries that are older than floor or than Config.CatchUp.
+func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
+	now := l.cfg.Clock.Now()
+	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
+	last, err := l.lastSequence()
+	if err != nil {
+		return err
+	}
+	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
+		// The clock was far ahead once. Sequence numbers have grown by one since then, and do not show an entry's age.
+		keep = last + 1 - undatedEntries
+	}
+	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))
+}
+
+// lastSequence returns the sequence number of the outbox's newest entry, or 0.
+func (l *Log) lastSequence() (last uint64, err error) {
+	it, err := l.db.NewIter(tableBounds(tableOutbox))
+	if err != nil {
+		return 0, err
+	}
+	if it.Last() {
+		last = binary.BigEndian.Uint64(it.Key()[1:])
+	}
+	return last, it.Close()
 }
 
 // oldestMinutes returns the minute of each resource's oldest request.

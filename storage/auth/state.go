@@ -163,6 +163,9 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 				continue
 			}
 			for _, p := range role.Permissions {
+				if !p.isValid() {
+					continue // An old etcd may have stored a permission with an empty key. It grants nothing in etcd.
+				}
 				s := spanOf(p)
 				if p.Type == ReadOnly || p.Type == ReadWrite {
 					a.read = append(a.read, s)

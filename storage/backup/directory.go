@@ -61,6 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
+			if dir == backupsName {
+				err = fn(name, 0) // The manifest may still exist, and then Prune must keep its files.
+			}
 		case statErr != nil:
 			err = statErr
 		case info.IsDir():

@@ -58,8 +58,8 @@ type Manifest struct {
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the time on the member's clock at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
-	// Unconfirmed is true if the member could not check whether the backup continues the previous Line. For example,
-	// the member may have had no quorum. The backup then begins a new Line, and its data may be stale.
+	// Unconfirmed is true if the backup's data may be stale, for example because the member had no quorum. Such a
+	// backup begins a new Line.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`

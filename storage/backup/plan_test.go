@@ -224,6 +224,22 @@ func TestVerifyCannotCheck(t *testing.T) {
 	}
 }
 
+// Verify does not call a backup damaged because a prune has removed it since the catalog was read.
+func TestVerifyBesidePrune(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	_, err = create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	require.NoError(t, err)
+	checks := catalog(t, cfg).Checks([]string{old.ID})
+	_, err = prune(t.Context(), cfg, 1)
+	require.NoError(t, err)
+	var got backup.Verified
+	require.NoError(t, open(t, cfg).Verify(t.Context(), checks, memScratch(engine.NewMem()), func(v backup.Verified) { got = v }))
+	require.Empty(t, got.Damage)
+	require.ErrorContains(t, got.Err, "prune")
+}
+
 // TestHoles checks Find and Verify when the changes of revisions 21 to 30 are lost, or were compacted before
 // they were stored.
 func TestHoles(t *testing.T) {

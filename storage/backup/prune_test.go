@@ -61,15 +61,15 @@ func TestPruneAfterKilledPrune(t *testing.T) {
 	require.Equal(t, []string{kept.ID}, catalog(t, cfg).IDs)
 }
 
-// TestPruneWithHiddenManifest makes a manifest appear in the directory listing, but fail to open with
-// fs.ErrNotExist. Prune must keep that backup's files.
+// TestPruneWithHiddenManifest makes a manifest appear in the directory listing, while every access
+// to it fails with fs.ErrNotExist. Prune must keep that backup's files.
 func TestPruneWithHiddenManifest(t *testing.T) {
 	mem := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: mem}
 	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
 	hiding := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpOpen && strings.Contains(op.Path, m.ID) {
+		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && strings.Contains(op.Path, m.ID) {
 			return fs.ErrNotExist
 		}
 		return nil

@@ -28,8 +28,8 @@ type Verified struct {
 	Reached  int64
 	// Damage describes each problem that was found.
 	Damage []string
-	// Err is set if the check was cut short because the repository could not be read, or the scratch directory was
-	// full. The backup may be intact.
+	// Err is set if the check was cut short because the repository could not be read or was pruned, or the scratch
+	// directory was full. The backup may be intact.
 	Err error
 }
 
@@ -91,13 +91,16 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 			}
 			return err
 		})
-		if c.hole != nil {
+		pruned := err != nil && r.wasPruned(ctx, c)
+		if c.hole != nil && !pruned {
 			v.Err = r.checkHole(ctx, c.hole, &v)
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		switch {
+		case pruned:
+			v.Err = errors.New("a prune has removed the backup or its changes during the check")
 		case errors.As(err, new(unreadableError)):
 			v.Err = err
 		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
@@ -108,6 +111,17 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		onResult(v)
 	}
 	return nil
+}
+
+// wasPruned reports whether the backup or some segments of c have left the catalog. Readers of a bucket hold no lock.
+func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
+	now, err := r.Catalog(ctx)
+	if err != nil {
+		return false
+	}
+	id := c.Plan.Backup.ID
+	checks := now.Checks([]string{id})
+	return !slices.Contains(now.IDs, id) || len(checks) > 0 && len(checks[0].Plan.Segments) < len(c.Plan.Segments)
 }
 
 // checkHole adds a hole to v's damage, unless a compaction caused it and a later backup follows it. It returns an

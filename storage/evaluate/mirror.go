@@ -73,7 +73,9 @@ func (m *Mirror) Check() error {
 		if rev.Revision <= last {
 			return fmt.Errorf("evaluate: mirrored revision %d is out of order: the previous revision is %d", rev.Revision, last)
 		}
-		last = rev.Revision
+		if last = rev.Revision; last > mvcc.MaxImported {
+			return fmt.Errorf("evaluate: mirrored revision %d is too high", last)
+		}
 		sub := int64(-1)
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
@@ -81,7 +83,7 @@ func (m *Mirror) Check() error {
 				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid sub-revision: the previous one is %d", last, c.Sub, sub)
 			}
 			sub = c.Sub
-			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0) {
+			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {
 				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid key, create revision or version", last, sub)
 			}
 		}

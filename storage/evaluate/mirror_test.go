@@ -1,6 +1,7 @@
 package evaluate_test
 
 import (
+	"math"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -207,4 +208,16 @@ func TestMirrorIsRefused(t *testing.T) {
 		require.Empty(t, effects)
 		require.EqualValues(t, 1, s.space.Revision())
 	}
+}
+
+// A revision or a version near the largest integer would overflow at the next write.
+func TestMirrorLeavesRoomForWrites(t *testing.T) {
+	check := func(revision, version int64) error {
+		change := evaluate.MirrorChange{Key: []byte("k"), Create: 2, Version: version}
+		m := evaluate.Mirror{After: 1, Revisions: []evaluate.MirrorRevision{{Revision: revision, Changes: []evaluate.MirrorChange{change}}}}
+		return m.Check()
+	}
+	require.NoError(t, check(mvcc.MaxImported, mvcc.MaxImported))
+	require.ErrorContains(t, check(math.MaxInt64, 1), "too high")
+	require.ErrorContains(t, check(2, math.MaxInt64), "invalid")
 }

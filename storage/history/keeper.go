@@ -127,7 +127,8 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		k.err = a.do(func() error { return a.add(k.group, i, &k.run.run) })
+		g, r := k.group, k.run.run // Copy them: after a fatal error, do returns while add may still run.
+		k.err = a.do(func() error { return a.add(g, i, &r) })
 	}
 	if k.err == nil {
 		return

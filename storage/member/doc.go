@@ -52,7 +52,7 @@
 //
 // # Files outside the parts
 //
-//	member.go, metrics.go                     the Member type and its metrics
+//	member.go, metrics.go, db_metrics.go      the Member type and its metrics
 //	identity.go, origin.go                    the IDs of member and cluster, and the cluster's initial state
 //	versionfile.go, started.go, peersfile.go  the small files of a data directory
 //	permissions.go, inspect.go                file modes of a data directory, and its read-only opening

@@ -271,9 +271,14 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	for _, p := range ps {
 		call := p.Caller.(*peer.Incoming)
 		res, err := p.Outcome()
-		switch {
-		case err != nil && needsGoroutine(err):
+		if err != nil && needsGoroutine(err) {
 			call.Serve()
+			continue
+		}
+		if p.Context().Err() != nil {
+			p.GiveUp() // This counts the write as abandoned.
+		}
+		switch {
 		case err != nil:
 			answers.Add(call, nil, toRemote(err))
 		case res.Bytes() > maxInlineBytes:

@@ -3,6 +3,7 @@ package member_test
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -109,4 +112,41 @@ func TestChecksOfAStalledLog(t *testing.T) {
 	goOn()
 	require.NoError(t, <-written)
 	require.Eventually(t, func() bool { return len(problems(t, m)) == 0 }, time.Minute, 10*time.Millisecond)
+}
+
+// A scrape returns while the disk hangs, and shows the hang.
+func TestMetricsWhileDiskHangs(t *testing.T) {
+	t.Parallel()
+	var hangs atomic.Bool
+	var manifestHangs atomic.Bool
+	release := make(chan struct{})
+	fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		isManifest := strings.HasPrefix(op.Path, "data/state/MANIFEST")
+		if hangs.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsWrite && (isManifest || manifestHangs.Load()) {
+			manifestHangs.Store(true)
+			<-release
+		}
+		return nil
+	}))
+	reg := prometheus.NewRegistry()
+	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Registerer = reg })
+	var blocked sync.WaitGroup
+	defer blocked.Wait()
+	defer close(release)
+	do(t, m, &evaluate.Put{Key: []byte("k")})
+	hangs.Store(true)
+	blocked.Go(func() { // A checkpoint flushes the memtable, which writes the manifest.
+		if c, err := m.Checkpoint(t.Context()); err == nil {
+			_ = c.Close()
+		}
+	})
+	require.Eventually(t, manifestHangs.Load, time.Minute, time.Millisecond)
+	blocked.Go(func() { _, _ = m.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{}) })
+
+	require.Eventually(t, func() bool {
+		families, _ := reg.Gather()
+		return slices.ContainsFunc(families, func(f *dto.MetricFamily) bool {
+			return f.GetName() == "pebbledash_member_log_write_running_seconds" && f.Metric[0].Gauge.GetValue() > 0
+		})
+	}, time.Minute, time.Millisecond)
 }

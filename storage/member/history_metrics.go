@@ -1,6 +1,10 @@
 package member
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pebbledash/pebbledash/storage/history"
+)
 
 // historyMetrics collects the metrics of the history store.
 type historyMetrics struct {
@@ -28,8 +32,7 @@ func (d historyMetrics) describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-func (d historyMetrics) collect(ch chan<- prometheus.Metric, m *Member) {
-	a := m.history.store
+func (d historyMetrics) collect(ch chan<- prometheus.Metric, a *history.Store, diskBytes uint64) {
 	if a == nil {
 		return
 	}
@@ -40,8 +43,6 @@ func (d historyMetrics) collect(ch chan<- prometheus.Metric, m *Member) {
 	send(d.bytes, prometheus.CounterValue, a.Bytes.Load())
 	send(d.lost, prometheus.CounterValue, a.Lost.Load())
 	send(d.slots, prometheus.CounterValue, a.Slots.Load())
-	if n, err := a.DiskUsage(); err == nil {
-		send(d.disk, prometheus.GaugeValue, int64(n))
-	}
+	send(d.disk, prometheus.GaugeValue, int64(diskBytes))
 	send(d.limit, prometheus.GaugeValue, a.MaxBytes())
 }

@@ -188,6 +188,10 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("pebbledash", "member", "missing_tombstones",
 		"Deleted keys whose tombstones have yet to be written in the background.",
 		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
+	gauge("pebbledash", "member", "log_write_running_seconds", "How long the current write of the raft logs has been running, or 0.",
+		func() float64 { return m.backend.writer.Stalled().Seconds() })
+	gauge("pebbledash", "member", "voters", "Members of the cluster that are not learners.",
+		func() float64 { return float64(len(m.backend.core.Replicas().Voters)) })
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
 		func() float64 { return oneIf(m.Leader() != 0) })
 	gauge("etcd", "server", "is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.",
@@ -252,79 +256,6 @@ func (be *backend) sum(value func(*replica) int64) func() float64 {
 			n += value(r)
 		}
 		return float64(n)
-	}
-}
-
-// dbCollector collects the metrics of the databases. It queries each database once per scrape.
-type dbCollector struct {
-	m                     *Member
-	engine                *engine.Collector
-	size, inUse, walBytes *prometheus.Desc
-	known                 *prometheus.Desc
-	groupBytes, versions  *prometheus.Desc
-	heldLog               *prometheus.Desc
-	history               historyMetrics
-}
-
-func newDBCollector(m *Member) *dbCollector {
-	desc := func(name, help string, labels ...string) *prometheus.Desc {
-		return prometheus.NewDesc(name, help, labels, nil)
-	}
-	return &dbCollector{
-		m: m, engine: engine.NewCollector(), history: newHistoryMetrics(),
-		size: desc("etcd_mvcc_db_total_size_in_bytes",
-			"Total size of the underlying database physically allocated in bytes."),
-		inUse: desc("etcd_mvcc_db_total_size_in_use_in_bytes",
-			"Total size of the underlying database logically in use in bytes."),
-		walBytes: desc("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
-		known:    desc("etcd_network_known_peers", "The current number of known peers.", "Local", "Remote"),
-		groupBytes: desc("pebbledash_member_group_disk_bytes",
-			"Approximate size of a group's keys and their history on disk, excluding unflushed data.", "group"),
-		versions: desc("pebbledash_member_group_versions_bytes",
-			"Uncompressed size of a group's keys and their history. Quotas apply to this size.", "group"),
-		heldLog: desc("pebbledash_member_held_log_bytes",
-			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
-				"other groups' entries in the same files.", "group"),
-	}
-}
-
-// Describe implements prometheus.Collector.
-func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
-	d.engine.Describe(ch)
-	d.history.describe(ch)
-	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.known, d.groupBytes, d.versions, d.heldLog} {
-		ch <- desc
-	}
-}
-
-// Collect implements prometheus.Collector.
-func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(desc *prometheus.Desc, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
-	}
-	m := d.m
-	if !m.hold() {
-		return // The databases are closed.
-	}
-	defer m.release()
-	state, logs := m.backend.state.Metrics(), m.backend.logs.Metrics()
-	d.engine.Collect(ch, "state", state, &m.metrics.stateStalls)
-	d.engine.Collect(ch, "log", logs, &m.metrics.logStalls)
-	d.history.collect(ch, m)
-	size := float64(m.Status().DBSize)
-	gauge(d.size, size)
-	gauge(d.inUse, size)
-	gauge(d.walBytes, float64(logs.WAL.BytesWritten))
-	for _, r := range m.backend.replicas {
-		if n, err := r.store.DiskUsage(); err == nil {
-			gauge(d.groupBytes, float64(n), r.name)
-		}
-		gauge(d.versions, float64(r.store.Bytes()), r.name)
-		gauge(d.heldLog, float64(r.heldBytes()), r.name)
-	}
-	local := FormatID(m.id.MemberID)
-	for _, info := range m.Members() {
-		gauge(d.known, 1, local, FormatID(info.ID))
 	}
 }
 

@@ -100,10 +100,10 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		return Restored{}, err
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
-	if errors.Is(err, ErrLocked) {
-		return Restored{}, err // Do not clean up: another process has locked the directory.
-	}
 	if err != nil {
+		if _, failed := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName)); failed == nil || errors.Is(err, ErrLocked) {
+			return Restored{}, err // Do not clean up: another process has locked or filled the directory.
+		}
 		return Restored{}, errors.Join(err, remove())
 	}
 	if _, isMember := dir.Identity(); isMember {

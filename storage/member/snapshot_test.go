@@ -470,3 +470,23 @@ func TestRestoreRefuses(t *testing.T) {
 		require.ErrorIs(t, left, os.ErrNotExist, "failure %d: %v", at, err)
 	}
 }
+
+// A restore must not clean up a directory that another restore has filled meanwhile.
+func TestRestoreLosesARace(t *testing.T) {
+	m := start(t, engine.NewMem(), nil)
+	fs, lists := engine.NewMem(), 0
+	cfg := restoreConfig(t, save(t, m), fs, nil)
+	theirs := fs.PathJoin(cfg.Dir, "state", "theirs")
+	cfg.FS = engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpList && op.Path == cfg.Dir {
+			if lists++; lists == 2 {
+				return fs.MkdirAll(theirs, 0o700)
+			}
+		}
+		return nil
+	}))
+	_, err := member.Restore(t.Context(), cfg)
+	require.ErrorContains(t, err, "contains data")
+	_, err = fs.Stat(theirs)
+	require.NoError(t, err)
+}

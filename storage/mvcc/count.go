@@ -8,8 +8,12 @@ import "sync"
 // After a page that ends with key k, the next page covers [k+"\x00", end). Its count is the previous count minus the
 // number of keys returned.
 
-// countsSize is the maximum number of cached counts. An evicted count only costs another scan of the keys.
-const countsSize = 1024
+const (
+	// countsSize is the maximum number of cached counts. An evicted count only costs another scan of the keys.
+	countsSize = 1024
+	// maxCountKeyBytes limits the total length of a cached span's bounds.
+	maxCountKeyBytes = 4096
+)
 
 type countKey struct {
 	rev        int64
@@ -44,6 +48,9 @@ func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 
 // Note caches the number of keys in span at rev. REQUIRES: all changes up to rev are applied.
 func (c *Counts) Note(span Span, rev, n int64) {
+	if len(span.Key)+len(span.End) > maxCountKeyBytes {
+		return
+	}
 	k := spanCountKey(span, rev)
 	c.mu.Lock()
 	defer c.mu.Unlock()

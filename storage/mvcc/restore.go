@@ -36,11 +36,15 @@ func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupI
 	}
 }
 
+// MaxImported is the highest revision that a snapshot or a migration may bring. It leaves room for later writes, which
+// would otherwise overflow.
+const MaxImported = 7 << 60
+
 // Version adds a version of a key.
 func (r *Restore) Version(v *Version) error {
 	rev := v.Rev
 	switch last := r.last; {
-	case rev.Main <= 0 || rev.Sub < 0 || rev.Sub > maxSub:
+	case rev.Main <= 0 || rev.Main > MaxImported || rev.Sub < 0 || rev.Sub > maxSub:
 		return fmt.Errorf("mvcc: cannot restore a change with the invalid revision %d.%d", rev.Main, rev.Sub)
 	case rev.Main < last.Main || rev.Main == last.Main && rev.Sub <= last.Sub:
 		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)

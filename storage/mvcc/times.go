@@ -144,7 +144,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 	if cerr := it.Close(); err == nil {
 		err = cerr
 	}
-	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time) < timesSlack {
+	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
 		return err // there is nothing to delete
 	}
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {

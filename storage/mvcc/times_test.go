@@ -91,3 +91,13 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))
 }
+
+// A first timestamp from a clock that was far ahead does not stop ForgetTimes.
+func TestForgetTimesAfterClockWasAhead(t *testing.T) {
+	store := newScript(t).store
+	timed(t, store, 1, map[int64]int64{2: 1 << 30, 3: 10, 4: 20, 5: 30, 6: 9000}, 2, 6)
+	require.NoError(t, store.ForgetTimes(time.Unix(8000, 0)))
+	all, err := store.Moments(1, 10)
+	require.NoError(t, err)
+	require.Equal(t, []mvcc.Moment{{Revision: 5, Time: time.Unix(30, 0)}, {Revision: 6, Time: time.Unix(9000, 0)}}, all)
+}

@@ -56,6 +56,9 @@ backup, the next backup is a full backup.`
 		if len(m.Alarms) > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))
 		}
+		if m.Unconfirmed {
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, or could not reach a quorum")
+		}
 		if format == formatJSON {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(reportOf(m))
 		}

@@ -70,6 +70,9 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	if len(ids) == 0 {
 		ids = c.IDs
 	}
+	if len(ids) == 0 {
+		return fmt.Errorf("repository %s has no backups", r)
+	}
 	out := cmd.OutOrStdout()
 	var bad []string
 	unchecked := 0

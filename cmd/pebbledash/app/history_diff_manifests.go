@@ -1,6 +1,7 @@
 package app
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -121,7 +122,19 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	if err != nil {
 		return err
 	}
-	return writeDiff(d.out, text, d.coloured)
+	if err := writeDiff(d.out, text, d.coloured); err != nil || before == nil || after == nil {
+		return err
+	}
+	if !bytes.Equal(oldest.Value, newest.Value) && (hasUnknownFields(oldest.Value) || hasUnknownFields(newest.Value)) {
+		_, err = fmt.Fprintf(d.out, "%s may differ in fields that this binary does not know\n", name)
+	}
+	return err
+}
+
+// hasUnknownFields reports whether objects.Decode drops a part of the value.
+func hasUnknownFields(value []byte) bool {
+	_, err := objects.Decode(value)
+	return err != nil || len(objects.Losses(value)) > 0
 }
 
 func writeDiff(out io.Writer, text string, coloured bool) error {

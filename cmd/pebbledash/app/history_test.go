@@ -7,15 +7,18 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -196,4 +199,20 @@ func TestHistoryShrinksBetweenPages(t *testing.T) {
 	var reader historyReader
 	require.NoError(t, k.versions(t.Context(), &target{resource: "pods"}, nil, nil, false, reader.pinRevisions, nil))
 	require.Contains(t, reader.coverageNote(), "begins at revision 9")
+}
+
+// A diff says so if it cannot compare the whole objects.
+func TestDiffOfUnknownKind(t *testing.T) {
+	diff := func(store func(value []byte) []byte) string {
+		version := func(data string) *historypb.Version {
+			value := stored(t, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"},"data":{"k":"`+data+`"}}`)
+			return &historypb.Version{Key: []byte("c"), Revision: 2, Value: store(value)}
+		}
+		var out strings.Builder
+		d := differ{a: &historyReader{head: &historypb.Head{From: 2, To: 3}}, out: &out}
+		require.NoError(t, d.show(version("old"), version("new"), func(...*unstructured.Unstructured) bool { return true }))
+		return out.String()
+	}
+	require.NotContains(t, diff(slices.Clone), "may differ")
+	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
 }

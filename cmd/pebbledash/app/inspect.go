@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -66,14 +65,6 @@ func newDataDirCommand(
 		return errors.Join(err, dir.Close())
 	}
 	return cmd
-}
-
-// ignoreBrokenPipe returns nil if err means that the reader closed the pipe. Otherwise it returns err.
-func ignoreBrokenPipe(err error) error {
-	if errors.Is(err, syscall.EPIPE) {
-		return nil
-	}
-	return err
 }
 
 // noteUnapplied prints a note if the log may hold entries that have not been applied to the state.

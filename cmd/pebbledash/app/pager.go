@@ -98,7 +98,13 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
-	return errors.Join(ignoreBrokenPipe(write(&terminal.Writer{To: out})), ignoreBrokenPipe(out.Flush()))
+	err := write(&terminal.Writer{To: out})
+	// Flush repeats any earlier error of the output. If it does not, a broken pipe in err is a server's connection.
+	flushErr := out.Flush()
+	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
+		return nil
+	}
+	return cmp.Or(err, flushErr)
 }
 
 // page runs the pager until the user quits it or the command is stopped.

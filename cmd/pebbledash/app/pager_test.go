@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // openTerminal returns the two ends of a pseudo-terminal. Output that is written to terminal can be read from screen.
@@ -67,4 +70,20 @@ func TestPager(t *testing.T) {
 	cmd.SetOut(&out)
 	require.NoError(t, output(cmd, []string{"PAGER=/there/is/none"}, write))
 	require.Equal(t, "+new\n", out.String())
+}
+
+// A broken pipe is harmless only if it is the output's.
+func TestBrokenPipe(t *testing.T) {
+	require.ErrorIs(t, buffered(io.Discard, func(*terminal.Writer) error { return syscall.EPIPE }), syscall.EPIPE)
+
+	r, w, err := os.Pipe()
+	require.NoError(t, err)
+	require.NoError(t, r.Close())
+	for _, size := range []int{1, 1 << 20} {
+		require.NoError(t, buffered(w, func(out *terminal.Writer) error {
+			_, err := out.Write(bytes.Repeat([]byte("x"), size))
+			return err
+		}))
+	}
+	require.NoError(t, w.Close())
 }

@@ -3,6 +3,7 @@ package backups
 import (
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"sync"
@@ -37,7 +38,15 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	found, err := exec.CommandContext(t.Context(), program(t), "find", "v", "--consistency=s", "--endpoints="+members[0].Endpoint()).CombinedOutput()
 	require.NoError(t, err, "a serializable search needs no quorum: %s", found)
 
-	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
-	r.Run(t, "create", "--endpoints="+members[0].Endpoint())
+	dir := t.TempDir()
+	r := Repository{program(t), []string{"--repository=" + dir}}
+	out, err := r.Command(t.Context(), "create", "--endpoints="+members[0].Endpoint()).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "may lack the newest writes")
 	require.Contains(t, r.Run(t, "verify"), fmt.Sprintf("at revision %d: 1 keys", revision))
+
+	// A scheduled check must notice that all backups are lost.
+	require.NoError(t, os.RemoveAll(filepath.Join(dir, "backups")))
+	_, err = r.Try(t.Context(), "verify")
+	require.ErrorContains(t, err, "has no backups")
 }

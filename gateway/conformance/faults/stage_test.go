@@ -559,7 +559,7 @@ func (s *session) backup(ctx context.Context, m *member) error {
 
 // verifyBackups runs "backup verify" on the session's repository.
 func (s *session) verifyBackups(ctx context.Context) {
-	if _, err := os.Stat(s.repository()); err != nil {
+	if made, _ := filepath.Glob(filepath.Join(s.repository(), "backups", "*")); len(made) == 0 {
 		return // No backup has been made.
 	}
 	out, err := exec.CommandContext(ctx, s.program, "backup", "verify", "--repository="+s.repository()).CombinedOutput()

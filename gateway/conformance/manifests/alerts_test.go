@@ -32,6 +32,9 @@ const healthy = `load 1m
 	pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash",instance="m1",side="clients"} 4000000+0x60
 	pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash",instance="m1",side="members"} Inf+0x60
 	pebbledash:quota_used:ratio{job="pebbledash",instance="m1"} 0.2+0x60
+	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",group="core"} 900+0x60
+	pebbledash_gateway_group_quota_bytes{job="pebbledash",instance="m1",group="events"} 100+0x60
+	pebbledash_member_log_write_running_seconds{job="pebbledash",instance="m1"} 0.01+0x60
 	node_filesystem_avail_bytes{instance="m1",mountpoint="/var/lib/pebbledash"} 60+0x60
 	node_filesystem_size_bytes{instance="m1",mountpoint="/var/lib/pebbledash"} 100+0x60
 	kubelet_volume_stats_available_bytes{persistentvolumeclaim="data-pebbledash-0"} 60+0x60
@@ -60,11 +63,14 @@ var ill = map[string]string{
 	"PebbledashProposalsFail":    `etcd_server_proposals_failed_total{job="pebbledash",instance="m2"} 0+60x60`,
 	"PebbledashApplyLags":        `pebbledash_group_apply_lag_entries{job="pebbledash",instance="m1",group="pods"} 2000+0x60`,
 	"PebbledashRevisionLineStalls": "pebbledash_revline_outstanding_revisions{job=\"pebbledash\",instance=\"m2\"} 5+0x60\n" +
-		"\tpebbledash_revline_closed_revision{job=\"pebbledash\",instance=\"m2\"} 70+0x60",
-	"PebbledashCorrupt":            `etcd_debugging_server_alarms{job="pebbledash",instance="m1",server_id="1",alarm_type="CORRUPT"} 1+0x60`,
-	"PebbledashCertificateExpires": `pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash",instance="m2",side="members"} 600000+0x60`,
-	"PebbledashQuotaNearlyReached": `pebbledash:quota_used:ratio{job="pebbledash",instance="m2"} 0.9+0x60`,
-	"PebbledashQuotaReached":       `etcd_debugging_server_alarms{job="pebbledash",instance="m1",server_id="1",alarm_type="NOSPACE"} 1+0x60`,
+		"\tpebbledash_revline_closed_revision{job=\"pebbledash\",instance=\"m2\"} 5800+0x60",
+	"PebbledashMemberLags":              `pebbledash_revline_closed_revision{job="pebbledash",instance="m2"} 70+0x60`,
+	"PebbledashDiskHangs":               `pebbledash_member_log_write_running_seconds{job="pebbledash",instance="m2"} 0+60x60`,
+	"PebbledashGroupQuotaNearlyReached": `pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",group="events"} 85+0x60`,
+	"PebbledashCorrupt":                 `etcd_debugging_server_alarms{job="pebbledash",instance="m1",server_id="1",alarm_type="CORRUPT"} 1+0x60`,
+	"PebbledashCertificateExpires":      `pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash",instance="m2",side="members"} 600000+0x60`,
+	"PebbledashQuotaNearlyReached":      `pebbledash:quota_used:ratio{job="pebbledash",instance="m2"} 0.9+0x60`,
+	"PebbledashQuotaReached":            `etcd_debugging_server_alarms{job="pebbledash",instance="m1",server_id="1",alarm_type="NOSPACE"} 1+0x60`,
 	"PebbledashDiskNearlyFull": "node_filesystem_avail_bytes{instance=\"m2\",mountpoint=\"/var/lib/pebbledash\"} 6+0x60\n" +
 		"\tnode_filesystem_size_bytes{instance=\"m2\",mountpoint=\"/var/lib/pebbledash\"} 100+0x60",
 	"PebbledashVolumeNearlyFull": "kubelet_volume_stats_available_bytes{persistentvolumeclaim=\"data-pebbledash-1\"} 6+0x60\n" +
@@ -127,6 +133,18 @@ func TestAlerts(t *testing.T) {
 	require.ElementsMatch(t, []string{"PebbledashQuorumEndangered", "PebbledashBackupDown"}, firing(t, alerts, `load 1m
 	up{job="pebbledash",instance="m1"} 1+0x30 stale
 	up{job="pebbledash-backup",instance="f1"} 1+0x30 stale`))
+
+	// Only voters count for the quorum, and half of them are too few.
+	for series, lost := range map[string]bool{
+		`pebbledash_member_voters{job="pebbledash",instance="m1"} 3+0x60`: false,
+		`pebbledash_member_voters{job="pebbledash",instance="m1"} 6+0x60`: true,
+		`pebbledash_member_voters{job="pebbledash",instance="m1"} 4+0x60
+	etcd_server_is_learner{job="pebbledash",instance="m3"} 1+0x60`: true,
+		`pebbledash_member_voters{job="pebbledash",instance="m1"} 3+0x60
+	` + knownPeers(7): false,
+	} {
+		require.Equal(t, lost, slices.Contains(firing(t, alerts, healthy+"\t"+series+"\n"), "PebbledashQuorumEndangered"), series)
+	}
 
 	// A new follower has counted a gap before its first scrape.
 	require.Equal(t, []string{"PebbledashBackupGap"},

@@ -339,13 +339,18 @@ func TestMigrationIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	refused("this cluster itself", "--from="+to[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 
-	kill, _ := m.start()
+	_, ended := m.start()
 	reached(t, dst, 2)
 	refused("a migration from "+one[0].client, "--from="+other[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
-	kill()
 
 	out, err := m.try("abort", "--to="+to[0].client)
 	require.NoError(t, err, out)
+	select {
+	case err := <-ended:
+		require.Error(t, err)
+	case <-time.After(patience):
+		t.Fatal("the migration of an idle source has not noticed the abort")
+	}
 	_, err = dst.Put(t.Context(), "b", "1")
 	require.NoError(t, err)
 	refused("it has reached revision 3", m.flags...)

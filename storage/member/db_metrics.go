@@ -1,0 +1,132 @@
+package member
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/singleflight"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// sampleWait is how long a scrape waits for the databases' figures. Prometheus gives up after 10 seconds.
+const sampleWait = 3 * time.Second
+
+// dbCollector collects the metrics of the databases. It queries each database once per scrape.
+type dbCollector struct {
+	m                     *Member
+	engine                *engine.Collector
+	size, inUse, walBytes *prometheus.Desc
+	known                 *prometheus.Desc
+	groupBytes, versions  *prometheus.Desc
+	heldLog               *prometheus.Desc
+	history               historyMetrics
+
+	sampling singleflight.Group
+	last     atomic.Pointer[dbSample]
+}
+
+func newDBCollector(m *Member) *dbCollector {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, labels, nil)
+	}
+	d := &dbCollector{
+		m: m, engine: engine.NewCollector(), history: newHistoryMetrics(),
+		size: desc("etcd_mvcc_db_total_size_in_bytes",
+			"Total size of the underlying database physically allocated in bytes."),
+		inUse: desc("etcd_mvcc_db_total_size_in_use_in_bytes",
+			"Total size of the underlying database logically in use in bytes."),
+		walBytes: desc("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
+		known:    desc("etcd_network_known_peers", "The current number of known peers.", "Local", "Remote"),
+		groupBytes: desc("pebbledash_member_group_disk_bytes",
+			"Approximate size of a group's keys and their history on disk, excluding unflushed data.", "group"),
+		versions: desc("pebbledash_member_group_versions_bytes",
+			"Uncompressed size of a group's keys and their history. Quotas apply to this size.", "group"),
+		heldLog: desc("pebbledash_member_held_log_bytes",
+			"Bytes of raft log kept so that members can catch up after receiving a snapshot of this group. Includes "+
+				"other groups' entries in the same files.", "group"),
+	}
+	d.last.Store(&dbSample{state: new(engine.Metrics), logs: new(engine.Metrics)})
+	return d
+}
+
+// Describe implements prometheus.Collector.
+func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
+	d.engine.Describe(ch)
+	d.history.describe(ch)
+	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.known, d.groupBytes, d.versions, d.heldLog} {
+		ch <- desc
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
+	gauge := func(desc *prometheus.Desc, v float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, labels...) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
+	}
+	m := d.m
+	if !m.hold() {
+		return // The databases are closed.
+	}
+	defer m.release()
+	s := d.sample()
+	d.engine.Collect(ch, "state", s.state, &m.metrics.stateStalls)
+	d.engine.Collect(ch, "log", s.logs, &m.metrics.logStalls)
+	d.history.collect(ch, m.history.store, s.historyBytes)
+	size := float64(m.Status().DBSize)
+	gauge(d.size, size)
+	gauge(d.inUse, size)
+	gauge(d.walBytes, float64(s.logs.WAL.BytesWritten))
+	for _, r := range m.backend.replicas {
+		if n, ok := s.groupBytes[r.name]; ok {
+			gauge(d.groupBytes, float64(n), r.name)
+		}
+		gauge(d.versions, float64(r.store.Bytes()), r.name)
+		gauge(d.heldLog, float64(r.heldBytes()), r.name)
+	}
+	local := FormatID(m.id.MemberID)
+	for _, info := range m.Members() {
+		gauge(d.known, 1, local, FormatID(info.ID))
+	}
+}
+
+// dbSample holds the figures that Pebble cannot report while its disk hangs.
+type dbSample struct {
+	state, logs *engine.Metrics
+	// groupBytes maps the name of a group to its size on disk.
+	groupBytes   map[string]uint64
+	historyBytes uint64
+}
+
+// sample returns new figures or, if reading them takes longer than sampleWait, the last ones. A scrape must succeed
+// while the disk hangs, because the other metrics report the hang.
+func (d *dbCollector) sample() *dbSample {
+	timer := d.m.cfg.Clock.NewTimer(sampleWait)
+	defer timer.Stop()
+	select {
+	case <-d.sampling.DoChan("", d.refresh):
+	case <-timer.C():
+	}
+	return d.last.Load()
+}
+
+func (d *dbCollector) refresh() (any, error) {
+	m := d.m
+	if !m.hold() {
+		return nil, group.ErrStopped
+	}
+	defer m.release()
+	s := &dbSample{state: m.backend.state.Metrics(), logs: m.backend.logs.Metrics(), groupBytes: map[string]uint64{}}
+	for _, r := range m.backend.replicas {
+		if n, err := r.store.DiskUsage(); err == nil {
+			s.groupBytes[r.name] = n
+		}
+	}
+	if h := m.history.store; h != nil {
+		s.historyBytes, _ = h.DiskUsage() // The history's own counter of failures reports a broken store.
+	}
+	d.last.Store(s)
+	return s, nil
+}
