@@ -6,6 +6,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 // errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
@@ -34,14 +36,38 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	if err := both.Wait(); err != nil {
 		return 0, 0, err
 	}
-	switch {
-	case max(got.CompactRevision, 1) != max(want.CompactRevision, 1): // -1 and 1 both mean that nothing is compacted
+	if !sameCompaction(got.CompactRevision, want.CompactRevision) {
 		return 0, 0, errCompactedMeanwhile
-	case got.Hash != want.Hash:
+	}
+	if got.Hash != want.Hash && !m.src.runsPebbledash {
+		// A restore with --bump-revision leaves a row without a key in etcd. etcd hashes that row for ever, but no client
+		// can see it, and the destination lacks it.
+		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
+			return 0, 0, err
+		}
+	}
+	if got.Hash != want.Hash {
 		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d (compacted at %d) the destination's hash is %x, but the source's is %x; do not switch to the destination: empty it, and start the migration again",
 			revision, m.compacted, got.Hash, want.Hash)
 	}
 	return got.Hash, max(got.CompactRevision, 0), nil
+}
+
+// sameCompaction reports whether two compacted revisions are equal. All values up to 1 mean that nothing is compacted.
+func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
+
+// hashSnapshot hashes a new snapshot of the source in the way that the destination hashes its data.
+func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
+	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
+		now, _, err := file.Compacted()
+		if err != nil {
+			return 0, err
+		}
+		if !sameCompaction(now, compacted) {
+			return 0, errCompactedMeanwhile
+		}
+		return file.HashKV(ctx, revision, compacted)
+	})
 }
 
 // hash returns the hash of the cluster's stored versions up to the given revision.

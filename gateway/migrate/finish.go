@@ -225,23 +225,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if len(have.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
-	unlock, err := m.lockWorkDir()
+	tables, err := readSnapshot(ctx, m, (*snapshot.File).Tables)
 	if err != nil {
-		return u, err
-	}
-	defer unlock()
-	// Use a fixed name, so that the next run removes any file that a killed process has left behind.
-	path := m.snapshotPath() + ".users"
-	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
-	if err := m.fetch(ctx, path); err != nil {
-		return u, err
-	}
-	file, err := snapshot.Open(ctx, path, false)
-	if err != nil {
-		return u, err
-	}
-	tables, err := file.Tables()
-	if err = errors.Join(err, file.Close()); err != nil {
 		return u, err
 	}
 	writes, err := auth.FromBuckets(tables)

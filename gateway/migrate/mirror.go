@@ -160,6 +160,9 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 	if err = m.prepare(ctx); err == nil {
 		err = fn(ctx, m)
 	}
+	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {
+		return fmt.Errorf("%w; start the destination with the highest --max-request-bytes that the source has ever had", err)
+	}
 	if status.Code(err) == codes.FailedPrecondition {
 		// The destination refuses changes once the migration is finished. Check whether that is the cause.
 		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})

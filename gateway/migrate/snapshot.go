@@ -111,6 +111,27 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 	return err
 }
 
+// readSnapshot downloads a snapshot of the source, passes it to read, and removes it.
+func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.File) (T, error)) (result T, err error) {
+	unlock, err := m.lockWorkDir()
+	if err != nil {
+		return result, err
+	}
+	defer unlock()
+	// Use a fixed name, so that the next run removes any file that a killed process has left behind.
+	path := m.snapshotPath() + ".users"
+	defer func() { err = errors.Join(err, removeSnapshot(path)) }()
+	if err := m.fetch(ctx, path); err != nil {
+		return result, err
+	}
+	file, err := snapshot.Open(ctx, path, false)
+	if err != nil {
+		return result, err
+	}
+	result, err = read(file)
+	return result, errors.Join(err, file.Close())
+}
+
 // lockWorkDir keeps a second migration from overwriting a snapshot file, or from fetching a snapshot needlessly.
 func (m *mirror) lockWorkDir() (unlock func(), err error) {
 	dir, err := os.Open(m.cfg.WorkDir)

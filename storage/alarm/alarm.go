@@ -92,7 +92,9 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("alarm: cannot decode etcd's alarm record %x: %w", key, err)
 		}
-		rows = append(rows, a.Row())
+		if a.Kind == NoSpace || a.Kind == Corrupt { // etcd stores other kinds too, but they have no effect.
+			rows = append(rows, a.Row())
+		}
 	}
 	return rows, nil
 }
@@ -118,9 +120,6 @@ func decode(b []byte) (a Alarm, err error) {
 			}
 		}
 		b = b[n:]
-	}
-	if a.Kind != NoSpace && a.Kind != Corrupt {
-		return a, fmt.Errorf("unknown kind of alarm %d", a.Kind)
 	}
 	return a, nil
 }

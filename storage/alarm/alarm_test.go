@@ -50,7 +50,10 @@ func TestBuckets(t *testing.T) {
 	rows, err = alarm.FromBuckets(nil)
 	require.NoError(t, err)
 	require.Empty(t, rows)
-	for _, bad := range []string{"", "\x08", "\x10\x07", "\xff"} {
+	rows, err = alarm.FromBuckets(map[string]map[string][]byte{"alarm": {"": nil, "\x10\x07": nil}})
+	require.NoError(t, err)
+	require.Empty(t, rows, "an alarm of an unknown kind must not prevent a restore")
+	for _, bad := range []string{"\x08", "\xff"} {
 		_, err := alarm.FromBuckets(map[string]map[string][]byte{"alarm": {bad: nil}})
 		require.Error(t, err, "%x", bad)
 	}

@@ -48,6 +48,36 @@ func TestMigrationRefusesRestoredSource(t *testing.T) {
 	require.Error(t, <-done)
 }
 
+// TestMigrationFromBumpedSource finishes migrations from an etcd that was restored with --bump-revision.
+func TestMigrationFromBumpedSource(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from := places(t, 1)
+	old := start(t, b.etcd, filepath.Join(t.TempDir(), "old"), from, 0)
+	t.Cleanup(func() { _ = old.Kill() })
+	source, file := client(t, from[0].client, ""), filepath.Join(t.TempDir(), "snapshot.db")
+	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("c", "1"), clientv3.OpPut("c", "2"))
+	run(t, b.etcdctl, "--endpoints="+from[0].client, "snapshot", "save", file)
+	require.NoError(t, old.Kill())
+	dir := restoreEach(t, from, bumped([]string{b.etcdutl, "snapshot", "restore", file}, 1000))
+	defer server.End(t, startAll(t, b.etcd, dir, from)[0])
+
+	for _, changes := range [][]clientv3.Op{
+		nil,
+		{clientv3.OpPut("a", "2"), clientv3.OpDelete("b")},
+		{clientv3.OpDelete("", clientv3.WithPrefix())},
+	} {
+		do(t, source, changes...)
+		to := places(t, 1)
+		startNew(t, b.pebbledash, to)
+		mirrorOnce(t, b, from[0].client, to[0].client)
+		m := newMigration(t, b, from[0].client, to[0].client)
+		out, err := m.try(append([]string{"finish"}, m.flags...)...)
+		require.NoError(t, err, out)
+		require.Equal(t, revisionOf(t, source), revisionOf(t, client(t, to[0].client, "")))
+	}
+}
+
 // TestMigrationGapSurvivesLateBatch runs migrate across a gap, a range of revisions that the source has compacted. A
 // late batch from an earlier, killed migrate process must not disturb the run.
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {

@@ -1,0 +1,49 @@
+package snapshot
+
+import (
+	"context"
+	"hash/crc32"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// HashKV returns the hash that a member with the file's data computes for a revision (see mvcc.HashKV). Unlike etcd's
+// hash, it omits the rows that have no key.
+func (f *File) HashKV(ctx context.Context, revision, compacted int64) (uint32, error) {
+	live, err := f.liveAt(ctx, revision)
+	if err == nil && len(live) == 0 {
+		live, err = f.liveAt(ctx, compacted)
+	}
+	if err != nil {
+		return 0, err
+	}
+	table := crc32.MakeTable(crc32.Castagnoli)
+	sum := crc32.Checksum([]byte(bucketKey), table)
+	var v mvcc.Version
+	err = f.each(ctx, bucketKey, func(key, value []byte) error {
+		if err := decodeVersion(key, value, &v); err != nil {
+			return err
+		}
+		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
+			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
+		}
+		return nil
+	})
+	return sum, err
+}
+
+// liveAt maps each key that exists at a revision to the revision of its version.
+func (f *File) liveAt(ctx context.Context, revision int64) (map[string]mvcc.Revision, error) {
+	live := map[string]mvcc.Revision{}
+	_, err := f.Versions(ctx, func(v *mvcc.Version) error {
+		switch {
+		case v.Rev.Main > revision:
+		case v.Tombstone:
+			delete(live, string(v.Key))
+		default:
+			live[string(v.Key)] = v.Rev
+		}
+		return nil
+	})
+	return live, err
+}
