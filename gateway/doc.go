@@ -28,7 +28,7 @@
 //	translate.go, answer.go, header.go, errors.go    translation of requests, responses and errors
 //	codec.go, decode_short.go, encode*.go            protobuf decoding and encoding
 //
-//	range.go, write.go, txn.go, compact.go           the KV service
+//	kv.go, range.go, write.go, txn.go, compact.go    the KV service
 //	long_list.go, list_part.go                       long lists, sent in parts
 //	watch*.go                                        the Watch service: streams, events, progress notifications
 //	lease.go, lock*.go, election.go                  the Lease, Lock and Election services

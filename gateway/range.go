@@ -18,12 +18,6 @@ import (
 // most two messages in memory.
 const streamChunkBytes = 256 << 10
 
-// kvServer serves etcd's KV service.
-type kvServer struct {
-	*Server
-	pb.UnsafeKVServer
-}
-
 // Range reads keys at one revision. The response header carries the current revision, even if the client reads
 // at an older revision.
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {

@@ -12,6 +12,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
 const (
@@ -141,4 +143,16 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		return rpctypes.ErrGRPCWatchCanceled
 	}
 	return err
+}
+
+// watch is one watch of a stream.
+type watch struct {
+	id       int64
+	watcher  *watchcache.Watcher
+	prevKV   bool
+	fragment bool
+	notify   bool
+	// quiet is set if no events were sent since the last tick of the progress ticker.
+	quiet    bool
+	progress watchProgress
 }

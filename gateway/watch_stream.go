@@ -19,18 +19,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// watch is one watch of a stream.
-type watch struct {
-	id       int64
-	watcher  *watchcache.Watcher
-	prevKV   bool
-	fragment bool
-	notify   bool
-	// quiet is set if no events were sent since the last tick of the progress ticker.
-	quiet    bool
-	progress watchProgress
-}
-
 // watchStream is the state of one Watch call. Its fields belong to the goroutine that runs watchStream.serve. Other
 // goroutines may use only the channels and atomics.
 type watchStream struct {

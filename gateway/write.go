@@ -22,22 +22,6 @@ import (
 // Most writes take these steps without a goroutine of their own (asyncCall). Server.write runs the same
 // steps synchronously, and blocks where necessary.
 
-// Put writes one key.
-func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
-	return typed[*pb.PutResponse](s.write(ctx, r))
-}
-
-// DeleteRange deletes keys, all at one revision. If there is nothing to delete, the revision does not
-// change.
-func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
-	return typed[*pb.DeleteRangeResponse](s.write(ctx, r))
-}
-
-func typed[R any](resp any, err error) (R, error) {
-	r, _ := resp.(R)
-	return r, err
-}
-
 // write runs a write and waits for its response.
 func (s *Server) write(ctx context.Context, req any) (any, error) {
 	op, by, err := s.prepareWrite(ctx, req, s.users.Identify)

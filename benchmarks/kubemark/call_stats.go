@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // ledger records the calls of the load's clients. All methods may be called concurrently.
@@ -26,7 +28,7 @@ func newLedger() *ledger {
 func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err == nil || hasCode(err, 409) {
+	if err == nil || kubeclient.HasCode(err, 409) {
 		l.calls[kind] = append(l.calls[kind], took)
 		return
 	}

@@ -3,19 +3,15 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"time"
 
 	"github.com/pebbledash/pebbledash/benchmarks/kubemark/exposition"
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // callTimeout equals kube-apiserver's timeout for requests other than watches.
@@ -23,65 +19,12 @@ const callTimeout = time.Minute
 
 // client talks to kube-apiserver on connections of its own. It counts failed calls, and does not retry them.
 type client struct {
-	token  string
-	http   *http.Client
+	kubeclient.Client
 	ledger *ledger
 }
 
 func newClient(c *cluster, l *ledger) *client {
-	roots := x509.NewCertPool()
-	roots.AddCert(c.creds.Certificate())
-	return &client{token: c.token, ledger: l, http: &http.Client{Transport: &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true,
-	}}}
-}
-
-// apiError is a refusal by kube-apiserver.
-type apiError struct {
-	code int
-	text string
-}
-
-func (e *apiError) Error() string { return fmt.Sprintf("%d %s", e.code, e.text) }
-
-// hasCode reports whether err is a refusal with this code.
-func hasCode(err error, code int) bool {
-	refusal := (*apiError)(nil)
-	return errors.As(err, &refusal) && refusal.code == code
-}
-
-func (c *client) open(ctx context.Context, method, path string, body any) (*http.Response, error) {
-	var payload io.Reader = http.NoBody
-	contentType := "application/json"
-	switch b := body.(type) {
-	case nil:
-	case patch:
-		payload, contentType = strings.NewReader(string(b)), "application/merge-patch+json"
-	default:
-		encoded, err := json.Marshal(b)
-		if err != nil {
-			return nil, err
-		}
-		payload = bytes.NewReader(encoded)
-	}
-	req, err := http.NewRequestWithContext(ctx, method, apiURL+path, payload)
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Authorization", "Bearer "+c.token)
-	req.Header.Set("Accept", "application/json")
-	req.Header.Set("Content-Type", contentType)
-	resp, err := c.http.Do(req)
-	if err != nil || resp.StatusCode < 300 {
-		return resp, err
-	}
-	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<10))
-	_ = resp.Body.Close()
-	var status struct{ Message string }
-	if json.Unmarshal(text, &status) != nil || status.Message == "" {
-		status.Message = string(text)
-	}
-	return nil, &apiError{resp.StatusCode, status.Message}
+	return &client{kubeclient.New(apiURL, c.token, c.creds.Certificate()), l}
 }
 
 // patch is a JSON merge patch.
@@ -100,7 +43,11 @@ func (c *client) do(ctx context.Context, kind, method, path string, body, answer
 }
 
 func (c *client) exchange(ctx context.Context, method, path string, body, answer any) error {
-	resp, err := c.open(ctx, method, path, body)
+	contentType := "application/json"
+	if p, ok := body.(patch); ok {
+		body, contentType = string(p), "application/merge-patch+json"
+	}
+	resp, err := c.Open(ctx, method, path, contentType, body)
 	if err != nil {
 		return err
 	}
@@ -110,20 +57,6 @@ func (c *client) exchange(ctx context.Context, method, path string, body, answer
 		return err
 	}
 	return json.NewDecoder(resp.Body).Decode(answer)
-}
-
-// status returns the HTTP status of a GET, or 0 if there is no response.
-func (c *client) status(ctx context.Context, path string) int {
-	resp, err := c.open(ctx, http.MethodGet, path, nil)
-	refusal := (*apiError)(nil)
-	switch {
-	case errors.As(err, &refusal):
-		return refusal.code
-	case err != nil:
-		return 0
-	}
-	_ = resp.Body.Close()
-	return resp.StatusCode
 }
 
 // readyNodes returns the number of nodes that are ready.
@@ -162,7 +95,7 @@ const (
 
 // metrics scrapes the three histograms named above from kube-apiserver.
 func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
-	resp, err := c.open(ctx, http.MethodGet, "/metrics", nil)
+	resp, err := c.Get(ctx, "/metrics")
 	if err != nil {
 		return nil, err
 	}

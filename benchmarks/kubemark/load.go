@@ -88,7 +88,7 @@ func (l *load) prepare(ctx context.Context) error {
 			return err
 		}
 		// Pods are refused until the controllers have created the default service account.
-		for l.client(0).status(ctx, "/api/v1/namespaces/"+name+"/serviceaccounts/default") != http.StatusOK {
+		for l.client(0).Status(ctx, "/api/v1/namespaces/"+name+"/serviceaccounts/default") != http.StatusOK {
 			if !pause(ctx, 50*time.Millisecond) {
 				return ctx.Err()
 			}
@@ -248,7 +248,7 @@ func (l *load) remove(ctx context.Context, progress func(done, all int)) error {
 		}
 	}
 	for n := range namespaces {
-		for l.client(n).status(ctx, "/api/v1/namespaces/"+namespace(n)) != http.StatusNotFound {
+		for l.client(n).Status(ctx, "/api/v1/namespaces/"+namespace(n)) != http.StatusNotFound {
 			progress(before-int(l.watch.running.Load()), before)
 			if !pause(ctx, 200*time.Millisecond) {
 				return fmt.Errorf("namespace %s still exists: %w", namespace(n), ctx.Err())

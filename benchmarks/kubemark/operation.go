@@ -194,7 +194,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 func (c *cluster) waitAPI(ctx context.Context) error {
 	admin := newClient(c, newLedger())
 	return c.apiserver.wait(ctx, startTimeout, func(ctx context.Context) bool {
-		return admin.status(ctx, "/readyz") == http.StatusOK
+		return admin.Status(ctx, "/readyz") == http.StatusOK
 	})
 }
 

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // podWatcher measures the time from a pod's first watch event until the pod is Running.
@@ -55,7 +57,7 @@ func (w *podWatcher) run(ctx context.Context, c *client) error {
 	}
 	for ctx.Err() == nil {
 		revision, err = w.watch(ctx, c, revision)
-		if hasCode(err, http.StatusGone) {
+		if kubeclient.HasCode(err, http.StatusGone) {
 			// The watch cannot resume from its revision, because the store was restored from a snapshot. List again.
 			var listed string
 			if listed, err = w.list(ctx, c); err == nil {
@@ -82,7 +84,7 @@ func (w *podWatcher) list(ctx context.Context, c *client) (revision string, err 
 
 // watch processes the events of one watch until it ends, and returns the last revision.
 func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (string, error) {
-	resp, err := c.open(ctx, http.MethodGet, "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion="+revision, nil)
+	resp, err := c.Get(ctx, "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion="+revision)
 	if err != nil {
 		return revision, err
 	}
@@ -104,7 +106,7 @@ func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (str
 			if err := json.Unmarshal(e.Object, &status); err != nil {
 				return revision, err
 			}
-			return revision, &apiError{status.Code, status.Message}
+			return revision, &kubeclient.Error{Code: status.Code, Message: status.Message}
 		}
 		var p pod
 		if err := json.Unmarshal(e.Object, &p); err != nil {
@@ -181,7 +183,7 @@ func (w *lagWatchers) run(ctx context.Context, c *client, path string) {
 			pause(ctx, 100*time.Millisecond)
 		}
 		opened := time.Now()
-		resp, err := c.open(ctx, http.MethodGet, path+"?watch=true&resourceVersion=0", nil)
+		resp, err := c.Get(ctx, path+"?watch=true&resourceVersion=0")
 		if err != nil {
 			continue
 		}

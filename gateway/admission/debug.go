@@ -47,13 +47,6 @@ func (l *Limiter) allGates() []*gate {
 	return list
 }
 
-// flow identifies the requests of one client for one resource.
-type flow struct{ resource, client string }
-
-func (f flow) compare(g flow) int {
-	return cmp.Or(cmp.Compare(f.resource, g.resource), cmp.Compare(f.client, g.client))
-}
-
 func (l *Limiter) dump(to io.Writer) {
 	w := tabwriter.NewWriter(to, 0, 0, 2, ' ', 0)
 	gates := l.allGates()

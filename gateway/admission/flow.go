@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"hash/maphash"
 	"net"
@@ -64,4 +65,11 @@ func (l *Limiter) flowOf(resource string, client *peer.Peer) uint64 {
 		}
 	}
 	return h.Sum64()
+}
+
+// flow identifies the requests of one client for one resource.
+type flow struct{ resource, client string }
+
+func (f flow) compare(g flow) int {
+	return cmp.Or(cmp.Compare(f.resource, g.resource), cmp.Compare(f.client, g.client))
 }

@@ -27,12 +27,13 @@
 //
 // # Files
 //
-//	request.go              the types of requests and results
+//	op.go                   the types of operations and results
 //	needs.go                the groups that a request touches
 //	evaluator.go            the Evaluator, which builds one group's entries
 //	multigroup.go           the MultiGroup, which builds effects for several groups
 //	stage.go                the evaluation steps that Evaluator and MultiGroup share
-//	ops.go                  single operations: puts, deletes, compactions, leases, records
+//	request.go              the state of one request during its evaluation
+//	single_ops.go           single operations: puts, deletes, compactions, leases, records
 //	txn.go                  transactions and their comparisons
 //	range.go                range reads, whole or streamed
 //	answer_limit.go         the size limit of answers; a flag for repeated reads

@@ -1,208 +1,319 @@
 package evaluate
 
 import (
+	"context"
+	"maps"
+	"runtime/debug"
+	"slices"
+
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// An Op is a request, or one operation of a Txn. It must not be modified after submission: the log may share its byte
-// slices.
-type Op interface{ isOp() }
-
-// SortTarget names the field by which a Range sorts.
-type SortTarget int8
-
-// The sort targets, numbered as in etcd.
-const (
-	SortByKey SortTarget = iota
-	SortByVersion
-	SortByCreate
-	SortByMod
-	SortByValue
-)
-
-// SortOrder is the direction of a Range's sort.
-type SortOrder int8
-
-// The sort orders, numbered as in etcd. As in etcd, SortNone sorts in ascending order of the target.
-const (
-	SortNone SortOrder = iota
-	SortAscend
-	SortDescend
-)
-
-// Range reads the keys in [Key, End). As in etcd, an empty End selects only Key, and an End of "\x00" means no upper
-// bound.
-type Range struct {
-	Key, End []byte
-	// Limit limits the number of keys in the answer. Zero means no limit.
-	Limit int64
-	// Revision is the revision to read at. Zero or less means the current revision.
-	Revision   int64
-	SortTarget SortTarget
-	SortOrder  SortOrder
-	KeysOnly   bool
-	CountOnly  bool
-	// MinMod, MaxMod, MinCreate and MaxCreate drop keys outside the bounds from the answer (not
-	// from the count); 0 means no bound.
-	MinMod, MaxMod, MinCreate, MaxCreate int64
+// request is a request under evaluation. It collects its changes until request.commit adds them to the entry and the
+// overlay.
+type request struct {
+	s   *stage
+	ctx context.Context
+	// head is the current revision, as the request sees it.
+	head int64
+	// compacted is the compacted revision, as the request sees it.
+	compacted int64
+	// main is the request's revision. It is 0 until the request's first change. From then until takeRevision runs,
+	// it is a provisional value above every revision that the request can see.
+	//
+	// For a Mirror, main stays 0: each mirrored change has its own revision.
+	main int64
+	// jumpTo is the revision that a Mirror advances to, or 0.
+	jumpTo  int64
+	changes []change
+	// size is the approximate encoded size of the changes.
+	size int
+	// multiOp is set if the request has several ops, which see each other's changes.
+	multiOp bool
+	// deferredFilters holds the Ranges that must be filtered once the request's final revision is known.
+	deferredFilters []deferredFilter
+	// sub is the sub-revision of the next change.
+	sub int64
+	// numBulk is the number of the request's BulkDeletes.
+	numBulk int
+	// ops lists the operations that a transaction runs, including those of nested transactions. The field is set
+	// only if the transaction may need bulk deletes.
+	ops []Op
+	// counts caches the key counts that recount has brought up to date.
+	counts Counts
+	// deleted is the tombstone that all the request's deletions share.
+	deleted *version
+	// beforeChanges holds functions that write the effects that must precede the key changes. The only such effects
+	// are the lease grants of a Mirror request.
+	beforeChanges []func(*mvcc.Effects)
+	// afterChanges holds the functions that write effects after the key changes. These effects concern leases,
+	// compaction and records.
+	afterChanges []func(*mvcc.Effects)
+	// leases maps the granted leases to true, and the revoked ones to false.
+	leases  map[int64]bool
+	compact int64
+	// table names the table of records that the request changes, if any.
+	table string
+	// version is that table's new version.
+	version int64
 }
 
-// Put writes one key.
-type Put struct {
-	Key, Value  []byte
-	Lease       int64
-	PrevKV      bool
-	IgnoreValue bool
-	IgnoreLease bool
+// forget clears the request's changes, and hands their buffer back to the stage for reuse.
+func (r *request) forget() {
+	if cap(r.changes) > maxReusedChanges {
+		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
+	}
+	clear(r.changes)
+	r.s.changes = r.changes[:0]
 }
 
-// DeleteRange deletes keys; End is as in Range.
-type DeleteRange struct {
-	Key, End []byte
-	PrevKV   bool
-}
-
-// CompareTarget names the field that a Compare tests.
-type CompareTarget int8
-
-// The compare targets, numbered as in etcd.
-const (
-	CompareVersion CompareTarget = iota
-	CompareCreate
-	CompareMod
-	CompareValue
-	CompareLease
-)
-
-// CompareResult is the relation that a Compare tests for.
-type CompareResult int8
-
-// The relations, numbered as in etcd.
-const (
-	CompareEqual CompareResult = iota
-	CompareGreater
-	CompareLess
-	CompareNotEqual
-)
-
-// Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
+// takeRevision replaces the request's provisional revision with the final one, in the changes and in res.
 //
-// An empty range is treated like a missing key. Its version, revisions and lease are 0, and any CompareValue is false.
-type Compare struct {
-	Target   CompareTarget
-	Result   CompareResult
-	Key, End []byte
-	// Number is the operand for a version, revision or lease. Value is the operand for CompareValue.
-	Number int64
-	Value  []byte
-}
-
-// Txn runs Success if every Compare holds, else Failure. The ops may be *Range,
-// *Put, *DeleteRange and *Txn.
-type Txn struct {
-	Compare          []Compare
-	Success, Failure []Op
-}
-
-// Compact drops history below Revision.
-type Compact struct{ Revision int64 }
-
-// LeaseGrant creates a lease of TTL seconds. ID must not be 0.
-type LeaseGrant struct{ ID, TTL int64 }
-
-// LeaseRevoke removes a lease and deletes its keys, all at one revision.
-type LeaseRevoke struct{ ID int64 }
-
-// LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new leader would give each lease its
-// full TTL again.
-type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
-
-// Records atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name
-// must not contain 0x00.
-type Records struct {
-	Table string
-	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has
-	// changed since. On success, the table's version is incremented.
-	Version int64
-	Writes  []mvcc.RecordWrite
-}
-
-// LeaseRemaining is the remaining time of one lease in a LeaseCheckpoint.
-type LeaseRemaining struct{ ID, Seconds int64 }
-
-func (*Range) isOp()           {}
-func (*Put) isOp()             {}
-func (*DeleteRange) isOp()     {}
-func (*Txn) isOp()             {}
-func (*Compact) isOp()         {}
-func (*LeaseGrant) isOp()      {}
-func (*LeaseRevoke) isOp()     {}
-func (*LeaseCheckpoint) isOp() {}
-func (*Records) isOp()         {}
-func (*Mirror) isOp()          {}
-
-// Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
-type Result struct {
-	// Revision is the revision for the response header. It is the op's own revision if the op changed a key, and the
-	// store's current revision otherwise.
-	Revision int64
-
-	// KVs, More and Count are set for a Range. The KeyValues belong to the caller, but their bytes may be
-	// shared and must not be changed.
-	KVs   []*mvccpb.KeyValue
-	More  bool
-	Count int64
-
-	// PrevKVs holds the previous versions if the op set PrevKV: at most one for a Put, and one per deleted key
-	// for a DeleteRange.
-	PrevKVs []*mvccpb.KeyValue
-	// Deleted counts the keys that a DeleteRange deleted.
-	Deleted int64
-
-	// Succeeded is set if a Txn ran its Success branch. Responses has a Result for each op of the
-	// branch that ran.
-	Succeeded bool
-	Responses []Result
-
-	// TTL is the TTL that a LeaseGrant granted, in seconds. It is at least Config.MinTTL.
-	TTL int64
-}
-
-// Size estimates the size of an op's effects. It ignores effects that depend on the state, such as the keys in
-// a deleted range.
-func Size(op Op) int {
-	const fixed = 32
-	switch op := op.(type) {
-	case *Put:
-		return fixed + len(op.Key) + len(op.Value)
-	case *DeleteRange:
-		return fixed + len(op.Key)
-	case *Txn:
-		n := 0
-		for _, o := range op.Success {
-			n += Size(o)
+// REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions, because another group may
+// already have taken the next revision.
+func (r *request) takeRevision(res *Result) {
+	assumed := r.main
+	// NB: if the epoch has ended without this member noticing, the state may already contain the next sequencer's
+	// changes. Config.Next can then return less than the provisional revision. That is harmless, because this
+	// entry will be dropped.
+	r.main = max(r.s.cfg.Next(), assumed)
+	if r.main != assumed {
+		for i := range r.changes {
+			r.changes[i].renumber(assumed, r.main)
 		}
-		for _, o := range op.Failure {
-			n += Size(o)
+	}
+	r.setResultRevisions(res, assumed)
+	for _, l := range r.deferredFilters {
+		l.finish()
+	}
+}
+
+func (c *change) renumber(from, to int64) {
+	c.main = to
+	if c.bulk != nil {
+		c.bulk.Rev.Main = to
+	}
+	if h := &c.v.head; h.Mod == from {
+		h.Mod = to
+		if h.Create == from {
+			h.Create = to
 		}
-		return n
-	case *Mirror:
-		n := fixed * (1 + len(op.Grants) + len(op.Revokes) + len(op.Revisions))
-		for i := range op.Revisions {
-			for _, c := range op.Revisions[i].Changes {
-				n += fixed + len(c.Key) + len(c.Value)
+	}
+}
+
+// setResultRevisions sets the final revisions in res and its nested results.
+func (r *request) setResultRevisions(res *Result, assumed int64) {
+	switch {
+	case res.Revision == assumed:
+		res.Revision = r.main
+	case r.multiOp && res.Revision == r.head:
+		// This op ran before the transaction's first change, so report the preceding revision. That revision may belong
+		// to another group, but it is visible whenever r.main is.
+		res.Revision = r.main - 1
+	}
+	if r.multiOp && r.main != assumed {
+		renumber(res.KVs, assumed, r.main)
+		renumber(res.PrevKVs, assumed, r.main)
+	}
+	for i := range res.Responses {
+		r.setResultRevisions(&res.Responses[i], assumed)
+	}
+}
+
+// renumber replaces the provisional revision in the versions that the request itself wrote.
+func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
+	for _, kv := range kvs {
+		if kv.ModRevision == from {
+			kv.ModRevision = to
+			if kv.CreateRevision == from {
+				kv.CreateRevision = to
 			}
 		}
-		return n
-	case *Records:
-		n := fixed
-		for _, w := range op.Writes {
-			n += len(w.Key) + len(w.Value)
-		}
-		return n
-	default:
-		return fixed
 	}
+}
+
+type change struct {
+	main, sub int64
+	key       []byte
+	// name is key as a string.
+	name        string
+	v           *version
+	leaseBefore int64
+	// bulk is set for a bulk delete. key is then its first key.
+	bulk *mvcc.BulkDelete
+}
+
+func (c *change) encode(e *mvcc.Effects) {
+	switch {
+	case c.bulk != nil:
+		e.Bulk(c.bulk)
+	case c.v.deleted:
+		e.Delete(c.sub, c.key, c.leaseBefore)
+	default:
+		e.Put(c.sub, c.key, c.v.head, c.leaseBefore, c.v.value)
+	}
+}
+
+// evaluate runs the request. A panic fails only this request.
+func (r *request) evaluate(op Op) (res Result, err error) {
+	defer func() {
+		if r.s.yielding {
+			return // The panic comes from raft, which must not continue.
+		}
+		if cause := recover(); cause != nil {
+			if r.s.cfg.Panicked != nil {
+				r.s.cfg.Panicked(op, cause, debug.Stack())
+			}
+			err = ErrInternal
+		}
+	}()
+	err = r.run(op, &res)
+	if limits := &r.s.limits; err == nil && r.size > limits.Bytes {
+		err = limits.TooLarge
+	}
+	if err == nil && !r.answerFits(&res) {
+		err = ErrAnswerTooLong
+	}
+	return res, err
+}
+
+// tombstone returns the request's deletion marker. All keys that the request deletes share this one version.
+func (r *request) tombstone() *version {
+	if r.deleted == nil {
+		r.deleted = &version{deleted: true}
+	}
+	return r.deleted
+}
+
+// scanContext returns the request's context for a long scan. Its Err method also calls Config.Meanwhile.
+func (r *request) scanContext() context.Context {
+	if r.s.cfg.Meanwhile == nil {
+		return r.ctx
+	}
+	return yieldingContext{r.ctx, r.s}
+}
+
+type yieldingContext struct {
+	context.Context
+	s *stage
+}
+
+// Err implements context.Context.
+func (p yieldingContext) Err() error {
+	p.s.yield()
+	return p.Context.Err()
+}
+
+// commit writes the request's effects, and makes its changes visible to later requests. It cannot
+// fail: a panic here ends the process.
+func (r *request) commit() {
+	s := r.s
+	in := &s.entries[len(s.entries)-1]
+	for _, effect := range r.beforeChanges {
+		effect(s.scope.core())
+	}
+	if n := len(r.changes); n > 0 {
+		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
+		if n > 1 {
+			s.scope.grow(r.size) // Skipped for a single change: append is cheaper, as it zeroes no memory.
+		}
+	}
+	for i := range r.changes {
+		s.step()
+		c := &r.changes[i]
+		s.scope.change(c)
+		if c.bulk != nil {
+			s.overlay.bulk = append(s.overlay.bulk, bulkInFlight{c.bulk, in.number})
+			in.bulk = true
+			continue
+		}
+		c.v.entry = in.number
+		in.keys.add(c.name)
+		s.overlay.put(c.name, c.v)
+	}
+	if r.jumpTo > s.newest {
+		s.noteRevisions(in, r.jumpTo, r.jumpTo)
+		s.scope.advanceRevision(r.jumpTo)
+	}
+	for _, effect := range r.afterChanges {
+		effect(s.scope.core())
+	}
+	if len(r.leases) > 0 {
+		r.commitLeases(in)
+	}
+	if r.table != "" {
+		s.overlay.records[r.table] = recordsInFlight{r.version, in.number}
+		in.tables = append(in.tables, r.table)
+	}
+	if r.compact != 0 {
+		s.lastCompaction = r.compact
+	}
+}
+
+func (r *request) commitLeases(in *entry) {
+	for _, id := range slices.Sorted(maps.Keys(r.leases)) {
+		r.s.overlay.leases[id] = leaseInFlight{r.leases[id], in.number}
+		in.leases = append(in.leases, id)
+		if !r.leases[id] {
+			r.s.scope.revoked(id)
+		}
+	}
+}
+
+// currentRevision returns the revision that an answer reports at this point of the request.
+func (r *request) currentRevision() int64 {
+	if r.main != 0 {
+		return r.main
+	}
+	return r.head
+}
+
+// change records a change. The request's later ops see it.
+func (r *request) change(key []byte, v *version, leaseBefore int64) {
+	r.assumeRevision()
+	if !v.deleted {
+		v.head.Mod = r.main
+		if v.head.Create == 0 {
+			v.head.Create = r.main
+		}
+	}
+	r.add(change{main: r.main, sub: r.sub, key: key, name: string(key), v: v, leaseBefore: leaseBefore})
+	r.sub++
+}
+
+// assumeRevision gives the request a provisional revision, unless it has one.
+func (r *request) assumeRevision() {
+	if r.main == 0 {
+		r.main = max(r.head, r.s.base) + 1
+	}
+}
+
+// add records a change that already has its revision.
+func (r *request) add(c change) {
+	r.s.step()
+	r.changes = append(r.changes, c)
+	r.size += changeBytes(c.key, c.v.value)
+	if r.multiOp {
+		r.s.w.note(c.name, c.v)
+	}
+}
+
+// changeBytes returns the approximate encoded size of a change.
+func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
+
+// lease records that the request grants or revokes a lease.
+func (r *request) lease(id int64, granted bool) {
+	if r.leases == nil {
+		r.leases = map[int64]bool{}
+	}
+	r.leases[id] = granted
+}
+
+func (r *request) leaseExists(id int64) bool {
+	if there, ok := r.leases[id]; ok {
+		return there
+	}
+	return r.s.leaseExists(id)
 }

@@ -18,7 +18,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // The layout of a data directory:
@@ -75,60 +74,6 @@ const diskWriteCategory = "pebbledash-datadir"
 
 // ErrLocked means that another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use")
-
-// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation.
-//
-// The groups' logs are bootstrapped from the Identity and not from the flags. So new flags cannot change these
-// settings, even if the first start crashed before the bootstrap.
-type Identity struct {
-	Name                string
-	ClusterID, MemberID uint64
-	// Routes is the text of the cluster's route.Table.
-	Routes string
-	// Voters are the cluster's initial members, including this one, sorted by name.
-	//
-	// Invariant: Voters is empty if and only if Joined is set.
-	Voters []InitialMember
-	// Joined is true if this member joined an existing cluster.
-	Joined bool
-}
-
-// check returns an error if the identity is incomplete or inconsistent.
-func (id Identity) check() error {
-	if id.Name == "" || id.ClusterID == 0 || id.MemberID == 0 {
-		return errors.New("the name, cluster ID or member ID is missing")
-	}
-	if id.Routes == "" {
-		return errors.New("the table that assigns keys to raft groups is missing")
-	}
-	if _, err := route.Decode(id.Routes); err != nil {
-		return err
-	}
-	if id.Joined {
-		if len(id.Voters) > 0 {
-			return errors.New("initial members are listed, but this member joined an existing cluster")
-		}
-		return nil
-	}
-	var ids []uint64
-	found := false
-	for i, v := range id.Voters {
-		urls, err := ParseURLs(v.PeerURLs)
-		if err != nil || !slices.Equal(urls, v.PeerURLs) {
-			return fmt.Errorf("the peer URLs of member %q are invalid or unsorted", v.Name)
-		}
-		if v.ID == 0 || slices.Contains(ids, v.ID) || v.Name == "" || i > 0 && id.Voters[i-1].Name >= v.Name {
-			return errors.New("the list of initial members is invalid: IDs must be unique and non-zero, and names must " +
-				"be unique, non-empty and sorted")
-		}
-		ids = append(ids, v.ID)
-		found = found || v.ID == id.MemberID && v.Name == id.Name
-	}
-	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the list of initial members does not include this member, or does not match the cluster ID")
-	}
-	return nil
-}
 
 // DataDirConfig specifies the data directory to open.
 type DataDirConfig struct {

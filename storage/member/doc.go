@@ -54,6 +54,7 @@
 //
 //	member.go, metrics.go, db_metrics.go      the Member type and its metrics
 //	identity.go, origin.go                    the IDs of member and cluster, and the cluster's initial state
+//	initialcluster.go                         parsing and checks of --initial-cluster and peer URLs
 //	versionfile.go, started.go, peersfile.go  the small files of a data directory
 //	permissions.go, inspect.go                file modes of a data directory, and its read-only opening
 //	force.go                                  --force-new-cluster

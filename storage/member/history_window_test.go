@@ -89,7 +89,7 @@ func TestWindowOfChanges(t *testing.T) {
 		wanted := VersionsHead{From: int64(rng.IntN(100))}
 		wanted.To = wanted.From + int64(rng.IntN(100))
 		scrubbed := int64(rng.IntN(100))
-		var state, archived []mvcc.Version
+		var state, inHistory []mvcc.Version
 		want := map[string]bool{}
 		newer, changed := int64(0), false
 		for i, v := range all { // The newest version of a key comes first.
@@ -101,7 +101,7 @@ func TestWindowOfChanges(t *testing.T) {
 				state = append(state, v)
 			}
 			if !isThere || rng.IntN(3) == 0 {
-				archived = append(archived, v)
+				inHistory = append(inHistory, v)
 			}
 			name := fmt.Sprint(string(v.Key), v.Rev)
 			switch {
@@ -126,8 +126,8 @@ func TestWindowOfChanges(t *testing.T) {
 					break
 				}
 			}
-			for i := range archived {
-				if w.add(&archived[i]) != nil {
+			for i := range inHistory {
+				if w.add(&inHistory[i]) != nil {
 					break
 				}
 			}

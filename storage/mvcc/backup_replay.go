@@ -124,9 +124,6 @@ func (r *Replay) stores() (stores []*Store, err error) {
 	return stores, nil
 }
 
-// Lease is the durable part of a lease. TTL and Remaining are in seconds.
-type Lease struct{ ID, TTL, Remaining int64 }
-
 // Table is a table of records.
 type Table struct {
 	Name    string

@@ -158,3 +158,6 @@ func eachRow(it *engine.Iterator, fn func(key, row []byte) error) (err error) {
 	}
 	return err
 }
+
+// Lease is the durable part of a lease. TTL and Remaining are in seconds.
+type Lease struct{ ID, TTL, Remaining int64 }

@@ -23,8 +23,8 @@ const (
 	firstBatchRows = 1 << 10
 )
 
-// batch holds consecutive revisions and their 'k' rows.
-type batch struct {
+// rowBatch holds consecutive revisions and their 'k' rows.
+type rowBatch struct {
 	rows []batchRow
 	// data holds the keys and the rows.
 	data []byte
@@ -57,7 +57,7 @@ type batcher struct {
 func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
 // read fills b with the next revisions. It leaves b empty when none remain.
-func (r *batcher) read(b *batch) error {
+func (r *batcher) read(b *rowBatch) error {
 	if r.next == len(r.backlog) && !r.ended {
 		if err := r.refill(); err != nil {
 			return err
@@ -97,7 +97,7 @@ func (r *batcher) refill() error {
 }
 
 // fetch fills b with the 'k' rows of the given revisions. It returns false if the rows do not fit in one batch.
-func (r *batcher) fetch(b *batch, rows []batchRow) (fits bool, err error) {
+func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return r.keys[rows[i].key:rows[i].rec] }
 	r.order = r.order[:0]
@@ -155,7 +155,7 @@ func (r *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, 
 }
 
 // each calls fn for every row of a batch.
-func (b *batch) each(fn func(*Version) error) error {
+func (b *rowBatch) each(fn func(*Version) error) error {
 	var v Version
 	for i := range b.rows {
 		row := &b.rows[i]
@@ -175,10 +175,10 @@ func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 	caller := ctx // Keep the parent context: it may report an error before its child does.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
-	free, full := make(chan *batch, 2), make(chan *batch)
+	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)
 	for range cap(free) {
 		// Allocate the full capacity, to avoid copying on growth. Unused pages are never touched.
-		free <- &batch{data: make([]byte, 0, maxBatchBytes)}
+		free <- &rowBatch{data: make([]byte, 0, maxBatchBytes)}
 	}
 	var failed error // set before full is closed
 	go func() {

@@ -1,7 +1,7 @@
 package crash_test
 
 import (
-	"cmp"
+	"maps"
 	"slices"
 	"time"
 )
@@ -35,10 +35,10 @@ func newChecker(l *ledger, h *history) *checker {
 func (c *checker) advance(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for r := c.model.revision + 1; r <= rev; r++ {
+	for r := c.model.Revision + 1; r <= rev; r++ {
 		c.revision(r)
 	}
-	for _, r := range sortedKeys(c.writes) {
+	for _, r := range slices.Sorted(maps.Keys(c.writes)) {
 		c.Violation("%v is not in the history, which ends at revision %d", c.writes[r], rev)
 		delete(c.writes, r)
 	}
@@ -52,7 +52,7 @@ func (c *checker) advance(rev int64) {
 		c.look(l)
 	}
 	c.looks = nil
-	for _, r := range sortedKeys(c.revokes) {
+	for _, r := range slices.Sorted(maps.Keys(c.revokes)) {
 		for _, o := range c.revokes[r] {
 			c.look(look{what: o.String(), rev: o.rev, key: everything, end: everything, shown: c.unattached(o)})
 		}
@@ -62,13 +62,13 @@ func (c *checker) advance(rev int64) {
 
 // unattached returns the keys that exist at revision o.rev and are not attached to the lease that o revokes.
 func (c *checker) unattached(o *op) []item {
-	all := c.model.scan(everything, everything, o.rev)
+	all := c.model.Scan(everything, everything, o.rev)
 	return slices.DeleteFunc(all, func(i item) bool { return i.Lease == o.revoke })
 }
 
 // look compares the result of a read with the model.
 func (c *checker) look(l look) {
-	if want := c.model.scan(l.key, l.end, l.rev); !slices.Equal(want, l.shown) {
+	if want := c.model.Scan(l.key, l.end, l.rev); !slices.Equal(want, l.shown) {
 		c.Violation("%s: [%q, %q) at revision %d was %s", l.what, l.key, l.end, l.rev, difference(want, l.shown))
 		return
 	}
@@ -90,7 +90,7 @@ func (c *checker) revision(rev int64) {
 		c.compare(o, rev, seen.events)
 		delete(c.open, o.id)
 	}
-	c.model.apply(rev, seen.events)
+	c.model.Apply(rev, seen.events)
 }
 
 // mayBeMissing reports whether a kill or a leader change may have caused revision rev to be skipped.
@@ -127,7 +127,7 @@ func (c *checker) explain(rev int64, seen account) *op {
 			return o
 		}
 	}
-	for _, id := range sortedKeys(c.open) {
+	for _, id := range slices.Sorted(maps.Keys(c.open)) {
 		o := c.open[id]
 		if o.outcome != unanswered || !c.model.holds(o) || !c.inTime(o, rev) {
 			continue
@@ -191,9 +191,9 @@ func (c *checker) compare(o *op, rev int64, got []event) {
 // expiry reports whether revision rev resulted from a lease expiring. If so, it also checks that the lease did
 // not expire early.
 func (c *checker) expiry(rev int64, seen account) bool {
-	for _, id := range sortedKeys(c.leases) {
+	for _, id := range slices.Sorted(maps.Keys(c.leases)) {
 		l := c.leases[id]
-		if !l.short() || l.revoked || !slices.Equal(removals(c.model.attached(id, c.model.revision), rev), seen.events) {
+		if !l.short() || l.revoked || !slices.Equal(removals(c.model.attached(id, c.model.Revision), rev), seen.events) {
 			continue
 		}
 		if after := seen.when.Sub(l.requestedAt); after < time.Duration(l.ttl)*time.Second {
@@ -203,13 +203,4 @@ func (c *checker) expiry(rev int64, seen account) bool {
 		return true
 	}
 	return false
-}
-
-func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K {
-	keys := make([]K, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
 }

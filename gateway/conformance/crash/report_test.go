@@ -44,7 +44,7 @@ func (s *session) report(w io.Writer, seed uint64) {
 	}
 	row("acknowledged writes", "%d found as they were acknowledged", counts.acknowledged)
 	row("unacknowledged writes", "%d applied, %d not", counts.late, counts.lost)
-	row("revisions", "%d, %d left out at a kill", s.checker.model.revision, counts.gaps)
+	row("revisions", "%d, %d left out at a kill", s.checker.model.Revision, counts.gaps)
 	row("answers to reads", "%d correct", counts.looks)
 	row("events", "%d compared, by %d watches; %d progress notifications", s.checker.history.compared(), len(s.watches), progress)
 	row("revisions read again", "%d", s.figures.replayed)

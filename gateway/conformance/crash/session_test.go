@@ -340,7 +340,7 @@ func (s *session) waitForLeases(t *testing.T) {
 	defer cancel()
 	for !s.over() {
 		var left []item
-		for _, i := range s.checker.model.scan(everything, everything, s.checker.model.revision) {
+		for _, i := range s.checker.model.Scan(everything, everything, s.checker.model.Revision) {
 			if l := s.ledger.leases[i.Lease]; l != nil && l.short() {
 				left = append(left, i)
 			}
@@ -348,7 +348,7 @@ func (s *session) waitForLeases(t *testing.T) {
 		if len(left) == 0 {
 			return
 		}
-		if err := s.watches[0].wait(ctx, s.checker.model.revision+1); err != nil {
+		if err := s.watches[0].wait(ctx, s.checker.model.Revision+1); err != nil {
 			s.Violation("the leases of %v did not expire: %v", left, err)
 			return
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -177,7 +178,7 @@ func (s *session) verifyLeases(ctx context.Context, c *client, upTo int64) error
 		}
 	}
 	var alive []*lease
-	for _, id := range sortedKeys(s.ledger.leases) {
+	for _, id := range slices.Sorted(maps.Keys(s.ledger.leases)) {
 		l := s.ledger.leases[id]
 		if !l.granted || l.revoking || l.short() {
 			continue

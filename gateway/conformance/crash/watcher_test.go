@@ -138,7 +138,7 @@ func (w *watcher) check(c *checker, prevRev, upTo int64) {
 
 // checkPrev compares an event's previous state with the model.
 func (w *watcher) checkPrev(c *checker, e event, prev *mvccpb.KeyValue) {
-	want, existed := c.model.at(e.Key, e.Mod-1)
+	want, existed := c.model.At(e.Key, e.Mod-1)
 	existed = existed && w.prev
 	switch {
 	case existed != (prev != nil):

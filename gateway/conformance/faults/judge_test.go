@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -124,7 +125,7 @@ func (j *judge) floor(at time.Duration) sighting {
 // replay goes through the revisions in order, and finds the request that created each one.
 func (j *judge) replay() {
 	for _, rev := range j.truth.revs {
-		before := j.model.revision
+		before := j.model.Revision
 		if rev <= before {
 			j.Violation("revision %d comes after %d in the history", rev, before)
 			return
@@ -142,7 +143,7 @@ func (j *judge) replay() {
 			j.place(o, rev, events)
 		}
 		j.attach(rev, events)
-		j.model.apply(rev, events)
+		j.model.Apply(rev, events)
 	}
 	for _, o := range j.ops {
 		switch {
@@ -200,7 +201,7 @@ func (j *judge) explainRemoval(rev int64, events []event) *op {
 		if o.revoke != 0 && o.outcome == answered && o.rev < rev {
 			continue
 		}
-		if !slices.Equal(execute(past{j.model, j.model.revision}, &o.request, rev).events, events) {
+		if !slices.Equal(execute(past{j.model, j.model.Revision}, &o.request, rev).events, events) {
 			continue
 		}
 		if j.floor(o.sentAt).rev >= rev {
@@ -231,7 +232,7 @@ func (j *judge) place(o *op, rev int64, events []event) {
 	if o.revoke != 0 {
 		j.revokedAt[o.revoke] = rev
 	}
-	x := execute(past{j.model, j.model.revision}, &o.request, rev)
+	x := execute(past{j.model, j.model.Revision}, &o.request, rev)
 	if !slices.Equal(x.events, events) {
 		j.Violation("revision %d, of %v, is %s", rev, o, keystate.Difference(x.events, events, event.String))
 	}
@@ -283,7 +284,7 @@ func (j *judge) attach(rev int64, events []event) {
 
 // lost reports a violation for each acknowledged change that is missing from the history.
 func (j *judge) lost() {
-	for _, rev := range sortedKeys(j.changes) {
+	for _, rev := range slices.Sorted(maps.Keys(j.changes)) {
 		if o := j.changes[rev]; o.place == 0 {
 			j.Violation("lost: %v is not in the history, which ends at %d", o, j.truth.last())
 		}

@@ -6,7 +6,9 @@ import (
 	"context"
 	"flag"
 	"io"
+	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -146,7 +148,7 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 			"%s=%s go test ./gateway/conformance/faults -run '%s' -count=1 -v -timeout 1h -seed=%d -duration=%v -members=%d",
 			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag)
 	}
-	for _, text := range sortedKeys(s.recorder.failures) {
+	for _, text := range slices.Sorted(maps.Keys(s.recorder.failures)) {
 		t.Logf("%6d requests: %s", s.recorder.failures[text], text)
 	}
 }

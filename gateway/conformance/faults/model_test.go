@@ -2,7 +2,6 @@ package faults
 
 import (
 	"slices"
-	"sort"
 	"strings"
 	"unique"
 
@@ -137,33 +136,12 @@ func withEvent(items []stored, e event) []stored {
 }
 
 // model is the expected store, with all its revisions.
-type model struct {
-	revision int64    // the last applied revision
-	keys     []string // all keys ever written, sorted
-	states   map[string][]state
-}
+type model = keystate.Model[stored]
 
-// state is a version of a key. The version is valid from revision state.mod on.
-type state struct {
-	mod  int64
-	item stored
-	gone bool
-}
-
-func newModel() *model { return &model{revision: firstRevision - 1, states: map[string][]state{}} }
+func newModel() *model { return keystate.NewModel(unique.Make[item]) }
 
 // firstRevision is the revision of a new store's first change.
 const firstRevision = 2
-
-// at returns a key's state at a revision, and whether the key existed.
-func (m *model) at(key string, rev int64) (stored, bool) {
-	states := m.states[key]
-	i := sort.Search(len(states), func(i int) bool { return states[i].mod > rev })
-	if i == 0 || states[i-1].gone {
-		return stored{}, false
-	}
-	return states[i-1].item, true
-}
 
 // past is a view of the model at revision rev.
 type past struct {
@@ -171,34 +149,8 @@ type past struct {
 	rev int64
 }
 
-func (p past) scan(key, end string) []stored {
-	items := []stored{}
-	i, _ := slices.BinarySearch(p.keys, key)
-	for ; i < len(p.keys) && keystate.Covers(key, end, p.keys[i]); i++ {
-		if s, ok := p.at(p.keys[i], p.rev); ok {
-			items = append(items, s)
-		}
-	}
-	return items
-}
+func (p past) scan(key, end string) []stored { return p.Scan(key, end, p.rev) }
 
 func (p past) attached(lease int64) []stored {
 	return slices.DeleteFunc(p.scan(everything, everything), func(s stored) bool { return s.Value().Lease != lease })
-}
-
-// apply makes a revision's events part of the model.
-//
-// REQUIRES: m.revision < rev.
-func (m *model) apply(rev int64, events []event) {
-	for _, e := range events {
-		if i, known := slices.BinarySearch(m.keys, e.Key); !known {
-			m.keys = slices.Insert(m.keys, i, e.Key)
-		}
-		s := state{mod: rev, gone: e.Removed}
-		if !e.Removed {
-			s.item = unique.Make(e.Item)
-		}
-		m.states[e.Key] = append(m.states[e.Key], s)
-	}
-	m.revision = rev
 }

@@ -55,11 +55,11 @@ func (s *scene) do(q request) *op {
 func (s *scene) execute(o *op) {
 	if o.grant {
 		s.lease++
-		o.answer = answer{rev: s.model.revision, held: true, lease: s.lease}
+		o.answer = answer{rev: s.model.Revision, held: true, lease: s.lease}
 		return
 	}
-	rev := s.model.revision + 1
-	at := past{s.model, s.model.revision}
+	rev := s.model.Revision + 1
+	at := past{s.model, s.model.Revision}
 	if len(o.then) == 1 && o.then[0].rev != 0 {
 		at.rev = o.then[0].rev
 	}
@@ -67,18 +67,18 @@ func (s *scene) execute(o *op) {
 	if len(x.events) > 0 {
 		s.reveal(rev, x.events, o.returnedAt)
 	}
-	o.answer = answer{rev: s.model.revision, held: x.held, parts: x.parts}
+	o.answer = answer{rev: s.model.Revision, held: x.held, parts: x.parts}
 }
 
 // reveal applies a revision, and delivers it to the watcher.
 func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 	d := delivery{at: at, kind: events, rev: rev, prev: make([]stored, len(all))}
 	for i, e := range all {
-		d.prev[i], _ = s.model.at(e.Key, s.model.revision)
+		d.prev[i], _ = s.model.At(e.Key, s.model.Revision)
 	}
 	d.events = handles(all)
 	s.truth.add(rev, d.events)
-	s.model.apply(rev, all)
+	s.model.Apply(rev, all)
 	s.watch.take(d)
 }
 
@@ -222,7 +222,7 @@ func TestPlanted(t *testing.T) {
 			s.do(putting("/b"))
 			s.do(putting("/a"))
 			o := s.do(request{then: []step{{verb: get, key: "/", end: "0"}}})
-			old, _ := s.model.at("/a", 2)
+			old, _ := s.model.At("/a", 2)
 			o.parts[0].items[0] = old
 		}, judge: "the answer of step 0 is", porcupine: found},
 		"a stale read behind a watch": {play: func(s *scene) {

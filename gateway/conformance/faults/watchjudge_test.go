@@ -134,7 +134,7 @@ func (j *watchJudge) happened(d delivery) bool {
 func (j *watchJudge) checkPrevKV(e event, got stored) bool {
 	var want stored
 	if j.prev {
-		want, _ = j.model.at(e.Key, e.Mod-1)
+		want, _ = j.model.At(e.Key, e.Mod-1)
 	}
 	if got == want {
 		return true

@@ -7,8 +7,10 @@ import (
 	"crypto/rand"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -211,7 +213,7 @@ func (c *caller) note(began time.Time, err error) {
 func (c *caller) figures(kind string) string {
 	c.set.t.Logf("  %s paused for %d ms until %s", kind, c.pause.Milliseconds(), c.resumed.Format("15:04:05.000"))
 	failed := 0
-	for _, text := range sortedKeys(c.failures) {
+	for _, text := range slices.Sorted(maps.Keys(c.failures)) {
 		failed += c.failures[text]
 		c.set.t.Logf("  %d %s: %s", c.failures[text], kind, text)
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -193,7 +194,7 @@ func (c *cluster) positions(ctx context.Context) string {
 			fmt.Fprintf(&b, "%s: %v\n", m.name, err)
 			continue
 		}
-		for _, metric := range sortedKeys(metrics) {
+		for _, metric := range slices.Sorted(maps.Keys(metrics)) {
 			if strings.HasPrefix(metric, "pebbledash_group_") {
 				fmt.Fprintf(&b, "%s: %s: %v\n", m.name, metric, metrics[metric])
 			}

@@ -94,7 +94,7 @@ func startAudited(t *testing.T, b binaries) *audited {
 	c.apiserver = startProcess(t, dir, "kube-apiserver", b.apiserver, append(c.apiserverArgs(), flags...)...)
 	c.waitReady(t, 2*stepTimeout)
 	c.kubectl(t, "create", "clusterrolebinding", "dev", "--clusterrole=cluster-admin", "--group=dev")
-	poll(t, stepTimeout, "the users' rights", func(ctx context.Context) bool { return c.client("alice").status(ctx, "/api/v1/pods") == http.StatusOK })
+	poll(t, stepTimeout, "the users' rights", func(ctx context.Context) bool { return c.client("alice").Status(ctx, "/api/v1/pods") == http.StatusOK })
 	return c
 }
 

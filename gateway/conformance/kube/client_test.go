@@ -3,18 +3,17 @@
 package kube
 
 import (
-	"bytes"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
 	"strconv"
 	"testing"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // object holds the fields of a Kubernetes object or list that the tests need.
@@ -80,70 +79,19 @@ func parseRevision(t *testing.T, s string) int64 {
 	return rev
 }
 
-// apiError is an error response from kube-apiserver.
-type apiError struct {
-	code            int
-	reason, message string
-}
-
-func (e *apiError) Error() string {
-	return fmt.Sprintf("%d %s: %s", e.code, e.reason, e.message)
-}
-
-// hasStatusCode reports whether err is an apiError with the given HTTP status code.
-func hasStatusCode(err error, code int) bool {
-	refusal := (*apiError)(nil)
-	return errors.As(err, &refusal) && refusal.code == code
-}
-
-// api talks to kube-apiserver without a client library, so that each request is sent exactly as written and is never
-// retried.
-type api struct {
-	base, token string
-	client      *http.Client
-}
+// api reads and writes objects at kube-apiserver.
+type api struct{ kubeclient.Client }
 
 func newAPI(base, token string, ca *x509.Certificate) *api {
-	roots := x509.NewCertPool()
-	roots.AddCert(ca)
-	return &api{base: base, token: token, client: &http.Client{Transport: &http.Transport{
-		TLSClientConfig:   &tls.Config{RootCAs: roots},
-		ForceAttemptHTTP2: true,
-	}}}
-}
-
-func (a *api) open(ctx context.Context, method, path string, query url.Values, contentType string, body any) (*http.Response, error) {
-	var payload io.Reader
-	switch b := body.(type) {
-	case nil:
-	case string:
-		payload = bytes.NewReader([]byte(b))
-	default:
-		encoded, err := json.Marshal(b)
-		if err != nil {
-			return nil, err
-		}
-		payload = bytes.NewReader(encoded)
-	}
-	to := a.base + path
-	if len(query) > 0 {
-		to += "?" + query.Encode()
-	}
-	req, err := http.NewRequestWithContext(ctx, method, to, payload)
-	if err != nil {
-		return nil, err
-	}
-	req.Header.Set("Authorization", "Bearer "+a.token)
-	req.Header.Set("Accept", "application/json")
-	if payload != nil {
-		req.Header.Set("Content-Type", contentType)
-	}
-	return a.client.Do(req)
+	return &api{kubeclient.New(base, token, ca)}
 }
 
 // do sends one request and decodes the answer.
 func (a *api) do(ctx context.Context, method, path string, query url.Values, contentType string, body any) (*object, error) {
-	resp, err := a.open(ctx, method, path, query, contentType, body)
+	if len(query) > 0 {
+		path += "?" + query.Encode()
+	}
+	resp, err := a.Open(ctx, method, path, contentType, body)
 	if err != nil {
 		return nil, err
 	}
@@ -152,22 +100,11 @@ func (a *api) do(ctx context.Context, method, path string, query url.Values, con
 	if err != nil {
 		return nil, err
 	}
-	if resp.StatusCode >= 300 {
-		return nil, asError(resp.StatusCode, raw)
-	}
 	o := &object{}
 	if err := json.Unmarshal(raw, o); err != nil {
 		return nil, fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	return o, nil
-}
-
-func asError(code int, body []byte) error {
-	var failure object
-	if err := json.Unmarshal(body, &failure); err != nil {
-		failure = object{Message: string(body)}
-	}
-	return &apiError{code: code, reason: failure.Reason, message: failure.Message}
 }
 
 func (a *api) get(ctx context.Context, path string, query ...string) (*object, error) {
@@ -188,17 +125,6 @@ func (a *api) patch(ctx context.Context, path, body string) (*object, error) {
 
 func (a *api) delete(ctx context.Context, path string, body any) (*object, error) {
 	return a.do(ctx, http.MethodDelete, path, nil, "application/json", body)
-}
-
-// status fetches a health endpoint, and returns the HTTP status code, or 0 if there is no response.
-func (a *api) status(ctx context.Context, path string) int {
-	resp, err := a.open(ctx, http.MethodGet, path, nil, "", nil)
-	if err != nil {
-		return 0
-	}
-	_, _ = io.Copy(io.Discard, resp.Body)
-	_ = resp.Body.Close()
-	return resp.StatusCode
 }
 
 // pairs builds a query from alternating keys and values.
@@ -229,14 +155,9 @@ type watch struct {
 
 // watch opens a watch. It adds watch=true to the query.
 func (a *api) watch(ctx context.Context, path string, query ...string) (*watch, error) {
-	resp, err := a.open(ctx, http.MethodGet, path, pairs(append(query, "watch", "true")), "", nil)
+	resp, err := a.Get(ctx, path+"?"+pairs(append(query, "watch", "true")).Encode())
 	if err != nil {
 		return nil, err
-	}
-	if resp.StatusCode != http.StatusOK {
-		raw, _ := io.ReadAll(resp.Body)
-		_ = resp.Body.Close()
-		return nil, asError(resp.StatusCode, raw)
 	}
 	return &watch{body: resp.Body, dec: json.NewDecoder(resp.Body)}, nil
 }

@@ -144,7 +144,7 @@ func (c *cluster) waitReady(t *testing.T, within time.Duration) {
 	t.Helper()
 	poll(t, within, "kube-apiserver's readyz", func(ctx context.Context) bool {
 		c.apiserver.check(t)
-		return c.api.status(ctx, "/readyz") == http.StatusOK
+		return c.api.Status(ctx, "/readyz") == http.StatusOK
 	})
 }
 

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // stoneDefinition defines a custom resource with a schema and a status subresource.
@@ -59,8 +61,8 @@ func (c *cluster) testCustomResources(t *testing.T) {
 	waitFor(t, "the custom resource to be served", func() bool {
 		var err error
 		empty, err = c.api.get(ctx, stonesPath)
-		if err != nil && !hasStatusCode(err, http.StatusNotFound) && !hasStatusCode(err, http.StatusServiceUnavailable) &&
-			!hasStatusCode(err, http.StatusTooManyRequests) {
+		if err != nil && !kubeclient.HasCode(err, http.StatusNotFound) && !kubeclient.HasCode(err, http.StatusServiceUnavailable) &&
+			!kubeclient.HasCode(err, http.StatusTooManyRequests) {
 			t.Fatal(err)
 		}
 		return err == nil
@@ -117,7 +119,7 @@ func (c *cluster) testDefinitionDeletion(t *testing.T) {
 	c.kubectl(t, "delete", "crd", "stones.example.invalid", "--timeout=90s")
 	waitFor(t, "the custom resource not to be served", func() bool {
 		_, err := c.api.get(t.Context(), stonesPath)
-		return hasStatusCode(err, http.StatusNotFound)
+		return kubeclient.HasCode(err, http.StatusNotFound)
 	})
 	c.report.verified.Add(stonesCount)
 }

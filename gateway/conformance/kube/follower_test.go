@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // errStop is returned by a follower's callback to stop the follower.
@@ -58,8 +60,8 @@ func (f *follower) run(ctx context.Context, revision string, onEvent func(event)
 
 // isStoreDown reports whether kube-apiserver refused a request because its store is unavailable.
 func isStoreDown(err error) bool {
-	return hasStatusCode(err, http.StatusInternalServerError) || hasStatusCode(err, http.StatusServiceUnavailable) ||
-		hasStatusCode(err, http.StatusGatewayTimeout) || hasStatusCode(err, http.StatusTooManyRequests)
+	return kubeclient.HasCode(err, http.StatusInternalServerError) || kubeclient.HasCode(err, http.StatusServiceUnavailable) ||
+		kubeclient.HasCode(err, http.StatusGatewayTimeout) || kubeclient.HasCode(err, http.StatusTooManyRequests)
 }
 
 // read reads a watch to its end, and returns the revision from which to resume.
@@ -70,7 +72,7 @@ func (f *follower) read(w *watch, revision string, onEvent func(event) error) (s
 			return revision, nil // kube-apiserver may end a watch at any time.
 		}
 		if e.Type == "ERROR" {
-			return revision, &apiError{code: e.Object.Code, reason: e.Object.Reason, message: e.Object.Message}
+			return revision, &kubeclient.Error{Code: e.Object.Code, Reason: e.Object.Reason, Message: e.Object.Message}
 		}
 		if older, err := goesBack(revision, e.Object.Metadata.ResourceVersion); err != nil || older {
 			return revision, fmt.Errorf("%s after revision %s (%w)", e, revision, errors.Join(err, errOrder))

@@ -67,7 +67,7 @@ func (c *cluster) testKill(t *testing.T) {
 		c.killOnce(t, "kill -9, restart at once", acked, seen, func() {})
 		if len(c.store) == 1 {
 			c.killOnce(t, "kill -9, restart after readyz failed", acked, seen, func() {
-				waitFor(t, "readyz to fail", func() bool { return c.api.status(t.Context(), "/readyz") != http.StatusOK })
+				waitFor(t, "readyz to fail", func() bool { return c.api.Status(t.Context(), "/readyz") != http.StatusOK })
 			})
 		} else {
 			c.killOnce(t, "kill -9, restart after writes without the member", acked, seen, func() {

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 const (
@@ -177,14 +179,14 @@ func (c *cluster) testCompaction(t *testing.T) {
 	old := []string{"resourceVersion", c.firstPage.ResourceVersion, "resourceVersionMatch", "Exact"}
 	waitFor(t, "the first page's revision to be compacted", func() bool {
 		_, err := c.api.get(ctx, path, old...)
-		if err != nil && !hasStatusCode(err, http.StatusGone) {
+		if err != nil && !kubeclient.HasCode(err, http.StatusGone) {
 			t.Fatal(err)
 		}
 		return err != nil
 	})
 	_, err := c.api.get(ctx, path, "limit", strconv.Itoa(pageSize), "continue", c.firstPage.Continue)
-	refusal := (*apiError)(nil)
-	if !errors.As(err, &refusal) || refusal.code != http.StatusGone || refusal.reason != "Expired" {
+	refusal := (*kubeclient.Error)(nil)
+	if !errors.As(err, &refusal) || refusal.Code != http.StatusGone || refusal.Reason != "Expired" {
 		t.Fatalf("continuing at a compacted revision: %v; want 410 Expired", err)
 	}
 	present, err := c.api.get(ctx, path)

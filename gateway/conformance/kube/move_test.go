@@ -21,6 +21,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -61,7 +62,7 @@ func TestMove(t *testing.T) {
 	m.useStore(t, old)
 	waitFor(t, "the namespace", func() bool {
 		_, err := m.api.create(t.Context(), "/api/v1/namespaces", object{APIVersion: "v1", Kind: "Namespace", Metadata: metadata{Name: nsStorm}})
-		return err == nil || hasStatusCode(err, http.StatusConflict)
+		return err == nil || kubeclient.HasCode(err, http.StatusConflict)
 	})
 	stopWrites := m.write(t)
 	ours := m.serve(t, m.bin.store, 1)
@@ -217,7 +218,7 @@ func (m *move) change(ctx context.Context) error {
 	if err == nil && m.changes%2 == 0 {
 		_, err = m.api.delete(ctx, stormPath(fmt.Sprint("configmaps/", m.changes/2)), nil)
 	}
-	if hasStatusCode(err, http.StatusNotFound) {
+	if kubeclient.HasCode(err, http.StatusNotFound) {
 		return nil // The config map to delete was never created.
 	}
 	return err

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // The namespaces of the session.
@@ -56,7 +58,7 @@ func (c *cluster) wantData(t *testing.T, o *object, want dict) {
 func (c *cluster) wantRefused(t *testing.T, err error, code int) {
 	t.Helper()
 	c.report.verified.Add(1)
-	if !hasStatusCode(err, code) {
+	if !kubeclient.HasCode(err, code) {
 		t.Fatalf("got %v, want a refusal with code %d", err, code)
 	}
 }
@@ -166,7 +168,7 @@ func (c *cluster) testOptimisticUpdates(t *testing.T) {
 				switch _, err := c.api.update(ctx, path, o); {
 				case err == nil:
 					done++
-				case hasStatusCode(err, http.StatusConflict):
+				case kubeclient.HasCode(err, http.StatusConflict):
 					conflicts[i]++
 				default:
 					t.Error(err)
@@ -206,7 +208,7 @@ func (c *cluster) testServiceAccounts(t *testing.T) {
 	c.kubectl(t, "create", "rolebinding", "mason", "-n", nsSession, "--clusterrole=view", "--serviceaccount="+nsSession+":mason")
 	waitFor(t, "the role binding to take effect", func() bool {
 		_, err := mason.get(t.Context(), configMaps(nsSession)+"/counter")
-		if err != nil && !hasStatusCode(err, http.StatusForbidden) {
+		if err != nil && !kubeclient.HasCode(err, http.StatusForbidden) {
 			t.Fatal(err)
 		}
 		return err == nil
@@ -250,7 +252,7 @@ func (c *cluster) testLeases(t *testing.T) {
 func (c *cluster) nodeRenewal(t *testing.T, node string) string {
 	t.Helper()
 	o, err := c.api.get(t.Context(), leasesPath+"kube-node-lease/leases/"+node)
-	if hasStatusCode(err, http.StatusNotFound) {
+	if kubeclient.HasCode(err, http.StatusNotFound) {
 		return ""
 	}
 	if err != nil {

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"k8s.io/client-go/transport"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 const (
@@ -96,7 +98,7 @@ func (c *cluster) testOperators(t *testing.T) {
 // kube-aggregator's certificate.
 func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	const member = "https://127.0.0.1:" + operatorsPort
-	if code := newAPI(member, "", c.creds.ca).status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
+	if code := newAPI(member, "", c.creds.ca).Status(t.Context(), operatorsPath+"clustermembers"); code != http.StatusUnauthorized {
 		t.Errorf("a request that bypasses kube-apiserver got status %d, want 401", code)
 	}
 	proxy, err := transport.New(&transport.Config{TLS: transport.TLSConfig{
@@ -105,11 +107,11 @@ func (c *cluster) testOperatorsDirectly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	aggregator := api{base: member, client: &http.Client{Transport: transport.NewAuthProxyRoundTripper("system:aggregator", "", nil, nil, proxy)}}
+	aggregator := kubeclient.Client{Base: member, HTTP: &http.Client{Transport: transport.NewAuthProxyRoundTripper("system:aggregator", "", nil, nil, proxy)}}
 	for path, want := range map[string]int{
 		"/openapi/v2": http.StatusOK, "/openapi/v3": http.StatusOK, operatorsPath + "clustermembers": http.StatusForbidden,
 	} {
-		if code := aggregator.status(t.Context(), path); code != want {
+		if code := aggregator.Status(t.Context(), path); code != want {
 			t.Errorf("kube-aggregator gets %d for %s, want %d", code, path, want)
 		}
 	}
@@ -127,7 +129,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 	for user, role := range map[string]string{"reader": "view", "owner": "admin"} {
 		c.kubectl(t, "create", "rolebinding", user, "-n", ns, "--clusterrole="+role, "--user="+user)
 		poll(t, stepTimeout, "the rights of "+user, func(ctx context.Context) bool {
-			return c.apiAs(user).status(ctx, operatorsPath+"namespaces/"+ns+"/objectversions") == http.StatusOK
+			return c.apiAs(user).Status(ctx, operatorsPath+"namespaces/"+ns+"/objectversions") == http.StatusOK
 		})
 	}
 	const own, secrets = "namespaces/" + ns + "/objectversions", "resource=secrets"
@@ -167,7 +169,7 @@ func (c *cluster) testOperatorsRights(t *testing.T) {
 // apiAs returns a client that impersonates a user.
 func (c *cluster) apiAs(user string) *api {
 	as := *c.api
-	as.client = &http.Client{Transport: transport.NewImpersonatingRoundTripper(transport.ImpersonationConfig{UserName: user}, c.api.client.Transport)}
+	as.HTTP = &http.Client{Transport: transport.NewImpersonatingRoundTripper(transport.ImpersonationConfig{UserName: user}, c.api.HTTP.Transport)}
 	return &as
 }
 
@@ -176,7 +178,7 @@ func plantedIn(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)
 	for _, code := range []int{http.StatusForbidden, http.StatusNotFound} {
-		if hasStatusCode(err, code) {
+		if kubeclient.HasCode(err, code) {
 			return strconv.Itoa(code)
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"slices"
 	"strconv"
@@ -63,7 +62,7 @@ type storeRequests struct{ all, failed map[string]float64 }
 // countStoreRequests reads the request counts from kube-apiserver's metrics.
 func (c *cluster) countStoreRequests(t *testing.T) storeRequests {
 	t.Helper()
-	resp, err := c.api.open(t.Context(), http.MethodGet, "/metrics", nil, "", nil)
+	resp, err := c.api.Get(t.Context(), "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -286,10 +286,10 @@ func (c *cluster) countRequests(t *testing.T) (flag string, requests *atomic.Int
 	to, err := url.Parse(apiURL)
 	require.NoError(t, err)
 	requests = &atomic.Int64{}
-	proxy := httptest.NewServer(&httputil.ReverseProxy{Transport: c.api.client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
+	proxy := httptest.NewServer(&httputil.ReverseProxy{Transport: c.api.HTTP.Transport, Rewrite: func(r *httputil.ProxyRequest) {
 		requests.Add(1)
 		r.SetURL(to)
-		r.Out.Header.Set("Authorization", "Bearer "+c.api.token)
+		r.Out.Header.Set("Authorization", "Bearer "+c.api.Token)
 	}})
 	t.Cleanup(proxy.Close)
 	return "--kubeconfig=" + c.creds.kubeconfig(t, "counted", proxy.URL, ""), requests

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
 // change is one write of this test, as its watchers must see it.
@@ -53,7 +55,7 @@ func (c *cluster) testWatch(t *testing.T) {
 		if nextErr != nil || e.Type != "ERROR" {
 			t.Fatalf("a watch from revision 1: got %s (%v)", e, nextErr)
 		}
-		err = &apiError{code: e.Object.Code, reason: e.Object.Reason, message: e.Object.Message}
+		err = &kubeclient.Error{Code: e.Object.Code, Reason: e.Object.Reason, Message: e.Object.Message}
 	}
 	c.wantRefused(t, err, http.StatusGone)
 

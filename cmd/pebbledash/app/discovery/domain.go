@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // services are the SRV records to look up, with their schemes.
@@ -34,7 +36,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 		for _, record := range records[i] {
 			host := net.JoinHostPort(strings.TrimSuffix(record.Target, "."), strconv.Itoa(int(record.Port)))
 			members = append(members, host+"="+service.scheme+"://"+host)
-			address, err := resolve(ctx, resolver, host)
+			address, err := member.ResolveTCPWith(ctx, resolver, host)
 			if err != nil {
 				cfg.Logger.Warn("cannot resolve a member's host name from the SRV records", "host", host, "error", err)
 			}
@@ -98,31 +100,11 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 func addressesOf(ctx context.Context, resolver *net.Resolver, cfg Config) (map[string]string, error) {
 	own := map[string]string{}
 	for _, u := range cfg.PeerURLs {
-		address, err := resolve(ctx, resolver, u.Host)
+		address, err := member.ResolveTCPWith(ctx, resolver, u.Host)
 		if err != nil {
 			return nil, fmt.Errorf("--initial-advertise-peer-urls: %w", err)
 		}
 		own[address] = u.Scheme
 	}
 	return own, nil
-}
-
-// resolve turns host:port into ip:port. It prefers an IPv4 address.
-func resolve(ctx context.Context, resolver *net.Resolver, hostPort string) (string, error) {
-	host, port, err := net.SplitHostPort(hostPort)
-	if err != nil {
-		return "", err
-	}
-	ips, err := resolver.LookupNetIP(ctx, "ip", host)
-	if err != nil {
-		return "", err
-	}
-	best := ips[0].Unmap()
-	for _, ip := range ips {
-		if ip = ip.Unmap(); ip.Is4() {
-			best = ip
-			break
-		}
-	}
-	return net.JoinHostPort(best.String(), port), nil
 }

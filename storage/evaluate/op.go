@@ -1,0 +1,208 @@
+package evaluate
+
+import (
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// An Op is a request, or one operation of a Txn. It must not be modified after submission: the log may share its byte
+// slices.
+type Op interface{ isOp() }
+
+// SortTarget names the field by which a Range sorts.
+type SortTarget int8
+
+// The sort targets, numbered as in etcd.
+const (
+	SortByKey SortTarget = iota
+	SortByVersion
+	SortByCreate
+	SortByMod
+	SortByValue
+)
+
+// SortOrder is the direction of a Range's sort.
+type SortOrder int8
+
+// The sort orders, numbered as in etcd. As in etcd, SortNone sorts in ascending order of the target.
+const (
+	SortNone SortOrder = iota
+	SortAscend
+	SortDescend
+)
+
+// Range reads the keys in [Key, End). As in etcd, an empty End selects only Key, and an End of "\x00" means no upper
+// bound.
+type Range struct {
+	Key, End []byte
+	// Limit limits the number of keys in the answer. Zero means no limit.
+	Limit int64
+	// Revision is the revision to read at. Zero or less means the current revision.
+	Revision   int64
+	SortTarget SortTarget
+	SortOrder  SortOrder
+	KeysOnly   bool
+	CountOnly  bool
+	// MinMod, MaxMod, MinCreate and MaxCreate drop keys outside the bounds from the answer (not
+	// from the count); 0 means no bound.
+	MinMod, MaxMod, MinCreate, MaxCreate int64
+}
+
+// Put writes one key.
+type Put struct {
+	Key, Value  []byte
+	Lease       int64
+	PrevKV      bool
+	IgnoreValue bool
+	IgnoreLease bool
+}
+
+// DeleteRange deletes keys; End is as in Range.
+type DeleteRange struct {
+	Key, End []byte
+	PrevKV   bool
+}
+
+// CompareTarget names the field that a Compare tests.
+type CompareTarget int8
+
+// The compare targets, numbered as in etcd.
+const (
+	CompareVersion CompareTarget = iota
+	CompareCreate
+	CompareMod
+	CompareValue
+	CompareLease
+)
+
+// CompareResult is the relation that a Compare tests for.
+type CompareResult int8
+
+// The relations, numbered as in etcd.
+const (
+	CompareEqual CompareResult = iota
+	CompareGreater
+	CompareLess
+	CompareNotEqual
+)
+
+// Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
+//
+// An empty range is treated like a missing key. Its version, revisions and lease are 0, and any CompareValue is false.
+type Compare struct {
+	Target   CompareTarget
+	Result   CompareResult
+	Key, End []byte
+	// Number is the operand for a version, revision or lease. Value is the operand for CompareValue.
+	Number int64
+	Value  []byte
+}
+
+// Txn runs Success if every Compare holds, else Failure. The ops may be *Range,
+// *Put, *DeleteRange and *Txn.
+type Txn struct {
+	Compare          []Compare
+	Success, Failure []Op
+}
+
+// Compact drops history below Revision.
+type Compact struct{ Revision int64 }
+
+// LeaseGrant creates a lease of TTL seconds. ID must not be 0.
+type LeaseGrant struct{ ID, TTL int64 }
+
+// LeaseRevoke removes a lease and deletes its keys, all at one revision.
+type LeaseRevoke struct{ ID int64 }
+
+// LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new leader would give each lease its
+// full TTL again.
+type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
+
+// Records atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name
+// must not contain 0x00.
+type Records struct {
+	Table string
+	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has
+	// changed since. On success, the table's version is incremented.
+	Version int64
+	Writes  []mvcc.RecordWrite
+}
+
+// LeaseRemaining is the remaining time of one lease in a LeaseCheckpoint.
+type LeaseRemaining struct{ ID, Seconds int64 }
+
+func (*Range) isOp()           {}
+func (*Put) isOp()             {}
+func (*DeleteRange) isOp()     {}
+func (*Txn) isOp()             {}
+func (*Compact) isOp()         {}
+func (*LeaseGrant) isOp()      {}
+func (*LeaseRevoke) isOp()     {}
+func (*LeaseCheckpoint) isOp() {}
+func (*Records) isOp()         {}
+func (*Mirror) isOp()          {}
+
+// Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
+type Result struct {
+	// Revision is the revision for the response header. It is the op's own revision if the op changed a key, and the
+	// store's current revision otherwise.
+	Revision int64
+
+	// KVs, More and Count are set for a Range. The KeyValues belong to the caller, but their bytes may be
+	// shared and must not be changed.
+	KVs   []*mvccpb.KeyValue
+	More  bool
+	Count int64
+
+	// PrevKVs holds the previous versions if the op set PrevKV: at most one for a Put, and one per deleted key
+	// for a DeleteRange.
+	PrevKVs []*mvccpb.KeyValue
+	// Deleted counts the keys that a DeleteRange deleted.
+	Deleted int64
+
+	// Succeeded is set if a Txn ran its Success branch. Responses has a Result for each op of the
+	// branch that ran.
+	Succeeded bool
+	Responses []Result
+
+	// TTL is the TTL that a LeaseGrant granted, in seconds. It is at least Config.MinTTL.
+	TTL int64
+}
+
+// Size estimates the size of an op's effects. It ignores effects that depend on the state, such as the keys in
+// a deleted range.
+func Size(op Op) int {
+	const fixed = 32
+	switch op := op.(type) {
+	case *Put:
+		return fixed + len(op.Key) + len(op.Value)
+	case *DeleteRange:
+		return fixed + len(op.Key)
+	case *Txn:
+		n := 0
+		for _, o := range op.Success {
+			n += Size(o)
+		}
+		for _, o := range op.Failure {
+			n += Size(o)
+		}
+		return n
+	case *Mirror:
+		n := fixed * (1 + len(op.Grants) + len(op.Revokes) + len(op.Revisions))
+		for i := range op.Revisions {
+			for _, c := range op.Revisions[i].Changes {
+				n += fixed + len(c.Key) + len(c.Value)
+			}
+		}
+		return n
+	case *Records:
+		n := fixed
+		for _, w := range op.Writes {
+			n += len(w.Key) + len(w.Value)
+		}
+		return n
+	default:
+		return fixed
+	}
+}
