@@ -118,11 +118,22 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	// A retry is cheaper than failing the migration attempt. A failed attempt discards the spool, and may require
 	// a new snapshot.
 	for n := 1; ; n++ {
-		err := call(ctx, method, req, reply, conn, opts...)
+		err := restoreCode(call(ctx, method, req, reply, conn, opts...))
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
 			return err
 		}
 	}
+}
+
+// restoreCode gives an error of etcd its own code again. etcd's grpc-proxy replaces that code with Unknown.
+func restoreCode(err error) error {
+	if status.Code(err) != codes.Unknown {
+		return err
+	}
+	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
+		return status.Error(known.Code(), known.Error())
+	}
+	return err
 }
 
 func newCluster(conn *grpc.ClientConn) *cluster {

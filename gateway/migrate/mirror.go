@@ -89,6 +89,8 @@ type mirror struct {
 	lag           time.Duration
 	// The revision and sub-revision of the last change received from the watch.
 	revision, sub int64
+	// needsSnapshot is set if the last attempt's watch has skipped revisions. A new watch might skip them again.
+	needsSnapshot bool
 }
 
 // Run mirrors the source until ctx ends or a permanent error occurs.
@@ -99,8 +101,9 @@ func Run(ctx context.Context, cfg Config) error {
 // withRetries calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
 // mirror.
 func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
+	var err error
 	for n := 0; ; n++ {
-		err := attempt(ctx, cfg, n, fn)
+		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
 		// Finishing a migration may enable authentication at the destination, which then refuses anonymous calls. Retry
 		// after such a refusal: the next attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
@@ -144,7 +147,7 @@ func isTransient(err error) bool {
 	}
 }
 
-func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *mirror) error) (err error) {
+func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
 	m, ctx, err := openSource(ctx, cfg, n)
 	if err != nil {
 		return err
@@ -153,7 +156,7 @@ func attempt(ctx context.Context, cfg Config, n int, fn func(context.Context, *m
 	if m.dst, err = connect(ctx, cfg.To, n); err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	m.dst.runsPebbledash = true
+	m.dst.runsPebbledash, m.needsSnapshot = true, needsSnapshot
 	if m.spool, err = newSpool(cfg.WorkDir); err != nil {
 		return err
 	}
@@ -242,6 +245,10 @@ func (m *mirror) begin(ctx context.Context) error {
 	if err := m.checkNotFinished(ctx, st); err != nil {
 		return err
 	}
+	if st.GetHeader().GetClusterId() == m.source.ClusterId {
+		return errors.New("the source and the destination have the same cluster ID; if they are different clusters, " +
+			"create the destination with another --initial-cluster-token")
+	}
 	if st.On && st.Source.GetClusterId() == m.source.ClusterId {
 		err = m.resume(ctx, st.GetHeader().GetRevision(), st.Base)
 	} else {
@@ -274,7 +281,7 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	if file := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}
-	if dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
+	if m.needsSnapshot || dstRevision == mvcc.FirstRevision || dstRevision < m.compacted {
 		return m.copyNewSnapshot(ctx)
 	}
 	if err := m.watchFrom(ctx, dstRevision+1); err != nil {
@@ -371,6 +378,10 @@ func (m *mirror) phase() Phase {
 	return CatchUp
 }
 
+// errSkipped means that etcd's watch has omitted revisions. Versions before 3.5.16 may do so during a compaction (etcd
+// issues 17529 and 18089).
+const errSkipped = transientError("the source's watch has skipped revisions")
+
 // mirrorWatched sends the changes that are queued in the spool to the destination.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
@@ -382,6 +393,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 			return m.batch.drain(ctx)
 		}
 		for _, e := range r.Events {
+			if !m.src.runsPebbledash && e.Kv.ModRevision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
+				return errSkipped
+			}
 			if e.Kv.ModRevision == m.revision {
 				m.sub++
 			} else {

@@ -160,7 +160,14 @@ func (m *mirror) copyNewSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return m.copySnapshot(ctx, file)
+	if err := m.copySnapshot(ctx, file); err != nil {
+		return err
+	}
+	if !m.src.runsPebbledash && m.batch.lastAcked < m.head {
+		// A proxy has asked a lagging member. The next attempt watches from the snapshot's revision.
+		return transientError("the snapshot ends before the revision at which the watch has started")
+	}
+	return nil
 }
 
 // copySnapshot replays the part of a snapshot that the destination lacks, and closes the file.

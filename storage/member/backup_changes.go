@@ -86,7 +86,7 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 // checkMark checks that the given mark belongs to this cluster's history, and that its revision is at most
 // head. Otherwise it returns ErrDiverged.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
-	if theirs.Revision > head || theirs.Revision < mvcc.FirstRevision {
+	if theirs.Revision > head || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
 	}
 	ours, err := bk.mark(ctx, theirs.Revision, leaseCursor{})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"runtime/debug"
 	"sync"
 	"testing"
@@ -310,6 +311,14 @@ func TestMarks(t *testing.T) {
 	one, other := fromPlan(t, r, base.Plan(), 0), fromPlan(t, r, base.Plan(), 0)
 	require.NoError(t, m.CheckMark(t.Context(), base.Mark))
 	require.ErrorIs(t, one.CheckMark(t.Context(), base.Mark), member.ErrDiverged, "another origin")
+
+	// A cluster that first ran under an older release has no origin.
+	bumped, older := fromPlan(t, r, base.Plan(), 1000), base.Mark
+	older.Lineage = regexp.MustCompile(`"origin":\{.*?\}`).ReplaceAllString(older.Lineage, `"origin":{}`)
+	require.NotEqual(t, base.Mark, older)
+	require.NoError(t, m.CheckMark(t.Context(), older))
+	require.ErrorIs(t, bumped.CheckMark(t.Context(), older), member.ErrDiverged, "a revision before the origin")
+	require.NoError(t, bumped.Close())
 
 	do(t, one, &evaluate.Put{Key: []byte("k"), Value: []byte("one")})
 	mark := backUp(t, one, engine.NewMem()).Mark

@@ -274,8 +274,8 @@ func (d *DataDir) check(want Identity) error {
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q); these flags cannot be changed: use the original values, or bootstrap a new cluster with "+
-			"the new values and move the data there",
+			"%q; flags: %q); these flags cannot be changed: use the stored values, or create the directory again "+
+			"with the new values, by \"pebbledash snapshot restore\" or in a new cluster",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil

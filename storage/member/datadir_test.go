@@ -164,8 +164,8 @@ func TestDataDirRoutes(t *testing.T) {
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
 		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"); `+
-		"these flags cannot be changed: use the original values, "+
-		"or bootstrap a new cluster with the new values and move the data there")
+		"these flags cannot be changed: use the stored values, "+
+		`or create the directory again with the new values, by "pebbledash snapshot restore" or in a new cluster`)
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that

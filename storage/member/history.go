@@ -28,6 +28,7 @@ type keyHistory struct {
 	*env
 	backend *backend
 	reads   *readPath
+	records *records
 
 	// store is nil if the member keeps no history.
 	store *history.Store
@@ -254,6 +255,13 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	h.Partly = a != kh.usable()
 	e := kh.extentOf(a)
 	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
+	base, err := kh.records.mirrorBase()
+	if err != nil {
+		return err
+	}
+	if base > h.Since {
+		h.Since, h.SinceTime = base, time.Time{}
+	}
 	if h.Since > 0 && h.SinceTime.IsZero() {
 		if h.SinceTime, err = kh.timeOf(h.Since); err != nil {
 			return err

@@ -103,7 +103,7 @@ func newMember(cfg Config) *Member {
 	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq}
 	m.truncator = &truncator{env: e, backend: m.backend, network: m.network}
 	m.tombstones = &tombstoneWriter{env: e, backend: m.backend, due: make(chan struct{}, 1)}
-	m.history = &keyHistory{env: e, backend: m.backend, reads: m.reads}
+	m.history = &keyHistory{env: e, backend: m.backend, reads: m.reads, records: m.records}
 	m.scrubber = &scrubber{env: e, backend: m.backend, compactions: m.compactions, history: m.history}
 	m.hasher = &hasher{
 		env: e, backend: m.backend, readiness: m.readiness, compactions: m.compactions, scrubber: m.scrubber,

@@ -1,5 +1,10 @@
 package member
 
+import (
+	"encoding/json"
+	"fmt"
+)
+
 // MirrorTable is the name of a table of records. The table identifies the source cluster of a migration. While
 // it has a row with the key MirrorOn, only evaluate.Mirror may change keys, and no lease expires.
 const (
@@ -23,4 +28,18 @@ func (m *Member) loadMirroring() error {
 	// the leases extra time when mirroring ends.
 	m.leases.Pause(on, m.cfg.electionTimeout())
 	return nil
+}
+
+// mirrorBase returns the revision at which the source of a migration was compacted, or 0. The migration has copied
+// only some of the versions up to that revision.
+func (rs *records) mirrorBase() (base int64, err error) {
+	_, rows, err := rs.read(MirrorTable)
+	for _, row := range rows {
+		var migration struct{ Base int64 }
+		if err := json.Unmarshal(row, &migration); err != nil {
+			return 0, fmt.Errorf("member: cannot decode the record of a migration: %w", err)
+		}
+		base = max(base, migration.Base)
+	}
+	return base, err
 }

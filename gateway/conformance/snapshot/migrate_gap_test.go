@@ -1,7 +1,10 @@
 package snapshot
 
 import (
+	"bytes"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +14,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -21,6 +25,14 @@ func mirrorOnce(t *testing.T, b binaries, from, to string) {
 	kill, _ := m.start()
 	waitForText(t, m.output, "in step")
 	kill()
+}
+
+// finish runs "pebbledash migrate finish", which must succeed.
+func finish(t *testing.T, b binaries, from, to string) {
+	t.Helper()
+	m := newMigration(t, b, from, to)
+	out, err := m.try(append([]string{"finish"}, m.flags...)...)
+	require.NoError(t, err, out)
 }
 
 // TestMigrationRefusesRestoredSource checks that a migration stops if the source is restored from an old snapshot.
@@ -71,11 +83,79 @@ func TestMigrationFromBumpedSource(t *testing.T) {
 		to := places(t, 1)
 		startNew(t, b.pebbledash, to)
 		mirrorOnce(t, b, from[0].client, to[0].client)
-		m := newMigration(t, b, from[0].client, to[0].client)
-		out, err := m.try(append([]string{"finish"}, m.flags...)...)
-		require.NoError(t, err, out)
+		finish(t, b, from[0].client, to[0].client)
 		require.Equal(t, revisionOf(t, source), revisionOf(t, client(t, to[0].client, "")))
 	}
+}
+
+// TestMigratedHistoryBeginsAtTheCompaction checks that the destination does not claim versions that the source had
+// compacted.
+func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	source := client(t, from[0].client, "")
+	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("a", "2"), clientv3.OpPut("b", "2"))
+	_, err := source.Compact(t.Context(), 4, clientv3.WithCompactPhysical())
+	require.NoError(t, err)
+	mirrorOnce(t, b, from[0].client, to[0].client)
+	finish(t, b, from[0].client, to[0].client)
+
+	versions, err := historypb.NewHistoryClient(client(t, to[0].client, "").ActiveConnection()).
+		Versions(t.Context(), &historypb.VersionsRequest{Key: []byte("a")})
+	require.NoError(t, err)
+	first, err := versions.Recv()
+	require.NoError(t, err)
+	require.EqualValues(t, 4, first.Head.Since)
+}
+
+// TestMigrationThroughProxy migrates through etcd's grpc-proxy, which changes the codes of errors.
+func TestMigrationThroughProxy(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to, proxy := places(t, 1), places(t, 1), places(t, 1)[0].client
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	server.RunProgram(t, exec.CommandContext(t.Context(), b.etcd, "grpc-proxy", "start", "--data-dir="+t.TempDir(),
+		"--endpoints="+from[0].client, "--listen-addr="+strings.TrimPrefix(proxy, "http://")), filepath.Join(t.TempDir(), "proxy.log"))
+	source := client(t, from[0].client, "")
+	for range 2 {
+		do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("a", "2"), clientv3.OpPut("b", "1"))
+		_, err := source.Compact(t.Context(), revisionOf(t, source)-1, clientv3.WithCompactPhysical())
+		require.NoError(t, err)
+		mirrorOnce(t, b, proxy, to[0].client)
+	}
+	finish(t, b, proxy, to[0].client)
+}
+
+// TestMigrationNoticesSkippedRevision drops a response of the source's watch, as an old etcd may do.
+func TestMigrationNoticesSkippedRevision(t *testing.T) {
+	t.Parallel()
+	b := resolve(t)
+	from, to := places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
+	do(t, source, clientv3.OpPut("a", "1"))
+	dropped := make(chan struct{})
+	drop := sync.OnceFunc(func() { close(dropped) })
+	m := newMigration(t, b, relayBothWays(t, from[0].client, func(string, int) bool { return true }, func(method string, message []byte) bool {
+		if method != "Watch" || !bytes.Contains(message, []byte("skipped")) {
+			return true
+		}
+		drop()
+		return false
+	}), to[0].client)
+	kill, _ := m.start()
+	waitForText(t, m.output, "in step")
+	do(t, source, clientv3.OpPut("skipped", "1"))
+	<-dropped
+	do(t, source, clientv3.OpPut("b", "1"))
+	reached(t, dst, revisionOf(t, source))
+	kill()
+	finish(t, b, from[0].client, to[0].client)
 }
 
 // TestMigrationGapSurvivesLateBatch runs migrate across a gap, a range of revisions that the source has compacted. A

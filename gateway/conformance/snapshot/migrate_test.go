@@ -337,7 +337,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	refused("1 leases", m.flags...)
 	_, err = dst.Revoke(t.Context(), lease.ID)
 	require.NoError(t, err)
-	refused("this cluster itself", "--from="+to[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
+	refused("the same cluster ID", "--from="+to[0].client, "--to="+to[0].client, "--work-dir="+t.TempDir())
 
 	_, ended := m.start()
 	reached(t, dst, 2)

@@ -22,6 +22,12 @@ import (
 // message and the rest of the client's stream.
 func relay(t *testing.T, url string, allowFn func(method string, size int) bool) string {
 	t.Helper()
+	return relayBothWays(t, url, allowFn, func(string, []byte) bool { return true })
+}
+
+// relayBothWays is like relay, but also drops each response for which passFn returns false.
+func relayBothWays(t *testing.T, url string, allowFn func(method string, size int) bool, passFn func(method string, response []byte) bool) string {
+	t.Helper()
 	conn, err := grpc.NewClient(strings.TrimPrefix(url, "http://"), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	require.NoError(t, err)
@@ -42,7 +48,7 @@ func relay(t *testing.T, url string, allowFn func(method string, size int) bool)
 		}()
 		for err == nil {
 			var m emptypb.Empty
-			if err = out.RecvMsg(&m); err == nil {
+			if err = out.RecvMsg(&m); err == nil && passFn(path.Base(method), m.ProtoReflect().GetUnknown()) {
 				err = in.SendMsg(&m)
 			}
 		}
