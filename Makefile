@@ -86,6 +86,7 @@ help:
 	@echo 'make sequence     $(OPS) random requests to etcd, to one member and to three: equal answers (OPS=... SEED=...)'
 	@echo 'make manifests    read every file in manifests/ with the parser of the program that it is for'
 	@echo 'make operations   run the commands of the pages in docs/operations, with real members (a minute)'
+	@echo 'make older-etcd   migrations from etcd 3.5 and 3.6, and snapshots back to them (builds both the first time)'
 	@echo 'make kube         a Kubernetes control plane on top of it (builds Kubernetes the first time)'
 	@echo 'make kube-move    an etcd of MOVE_MB (8000) below kube-apiserver, moved over with two interruptions, and back'
 	@echo 'make kube-storm   200,000 events that end together, and 5,000 pods created and deleted at once, below kube-apiserver (a quarter of an hour)'
@@ -286,6 +287,11 @@ kube-storm: build
 kube-move: build
 	benchmarks/peers/build.sh etcd-all kube-all
 	PEBBLEDASH_KUBE=1 PEBBLEDASH_KUBE_MOVE_MB=$(MOVE_MB) go test ./gateway/conformance/kube -count=1 -v -timeout 120m -run TestMove
+
+.PHONY: older-etcd
+older-etcd: build
+	benchmarks/peers/build.sh etcd-all
+	gateway/conformance/snapshot/older.sh
 
 .PHONY: kube-undo
 kube-undo: build

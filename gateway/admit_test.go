@@ -32,7 +32,17 @@ func limiter(t *testing.T, wait time.Duration) *admission.Limiter {
 
 // A call that exceeds the limits gets etcd's error, while exempt calls pass. Seats are released when a call
 // panics or its client cancels.
-func TestAdmit(t *testing.T) {
+func TestAdmit(t *testing.T) { withEachTransport(t, testAdmit) }
+
+// withEachTransport runs a test twice. A write has a goroutine of its own with grpc-go, and none with our transport.
+func withEachTransport(t *testing.T, test func(*testing.T, Transport)) {
+	t.Helper()
+	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
+		t.Run(string(by), func(t *testing.T) { test(t, by) })
+	}
+}
+
+func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body of a test.
 	store := newFakeStore()
 	enter, leave := make(chan struct{}), make(chan string)
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
@@ -42,7 +52,7 @@ func TestAdmit(t *testing.T) {
 		}
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
-	_, addr := serve(t, Config{Admission: limiter(t, 50*time.Millisecond)}, store)
+	_, addr := serve(t, Config{Transport: by, Admission: limiter(t, 50*time.Millisecond)}, store)
 	kv := pb.NewKVClient(dial(t, addr))
 	put := func(ctx context.Context, ended chan<- error) {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("k")})

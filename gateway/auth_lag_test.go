@@ -128,9 +128,9 @@ type catchingUp struct {
 	learn func()
 }
 
-func (s *catchingUp) Snapshot(ctx context.Context, storage, cluster string, begin func(size int64) io.Writer) error {
+func (s *catchingUp) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
 	s.learn()
-	return s.Member.Snapshot(ctx, storage, cluster, begin)
+	return s.Member.Snapshot(ctx, begin)
 }
 
 func (s *catchingUp) Checkpoint(ctx context.Context) (*member.Checkpoint, error) {

@@ -61,7 +61,7 @@ func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
 	err = b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Head{Head: &backuppb.Head{
 		ClusterId: b.ClusterID, MemberId: b.MemberID, Member: b.Name, Version: s.cfg.ProductVersion,
 		Revision: b.Revision, Compacted: b.Compacted, Routes: b.Routes, Alarms: alarms,
-		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()), Time: b.Time.UnixMilli(),
+		Files: uint64(len(b.Files)), Bytes: uint64(b.bytes()), Time: b.Time.UnixMilli(), Unconfirmed: b.Unconfirmed,
 		Mark: &backuppb.Mark{Revision: b.Mark.Revision, Sum: b.Mark.Sum, Lineage: b.Mark.Lineage},
 	}}})
 	if err != nil {

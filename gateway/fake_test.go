@@ -256,7 +256,7 @@ func (f *fakeStore) Members() []member.Info {
 	}
 }
 
-func (f *fakeStore) Snapshot(_ context.Context, _, _ string, begin func(size int64) io.Writer) error {
+func (f *fakeStore) Snapshot(_ context.Context, begin func(size int64) io.Writer) error {
 	return f.snapshot(begin)
 }
 

@@ -65,3 +65,9 @@ func TestImportFindsSurplusUsers(t *testing.T) {
 	require.NoError(t, err)
 	require.ErrorContains(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "differ from the source's")
 }
+
+func TestMigrationFromItself(t *testing.T) {
+	_, addr := serve(t, Config{}, newFakeStore())
+	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: fakeCluster}})
+	require.ErrorContains(t, err, "this cluster itself")
+}

@@ -92,7 +92,7 @@ type Store interface {
 	GroupBytes(group mvcc.GroupID) int64
 	// Snapshot writes a backup in etcd's file format. It calls begin with the backup's size to obtain the writer. If a
 	// quorum is reachable, the backup includes every write acknowledged before the call.
-	Snapshot(ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer) error
+	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
 	// that a call of Snapshot would include.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)

@@ -148,10 +148,10 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
 			err := checkMark(ctx, client, c.tip)
-			m.Unconfirmed = err != nil && !isDiverged(err)
 			if err == nil || c.isFatal(err) {
 				return p.Line, err
 			}
+			m.Unconfirmed = m.Unconfirmed || !isDiverged(err)
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {

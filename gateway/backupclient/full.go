@@ -19,7 +19,6 @@ import (
 // memtables.
 func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	client := backuppb.NewBackupClient(conn)
-	caughtUp := catchUp(ctx, conn)
 	stream, err := client.Create(ctx)
 	if err != nil {
 		return err
@@ -33,7 +32,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errors.New("the server's first message does not describe a backup")
 	}
 	m := manifestOf(head)
-	m.Unconfirmed = !caughtUp
+	// Release c6eac26 sends no mark, and does not report a missing quorum.
+	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
 		m.MemberTime = time.UnixMilli(head.Time).UTC()
@@ -58,12 +58,12 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	return nil
 }
 
-// catchUpLimit is how long a member may take to catch up with its cluster before a full backup.
-const catchUpLimit = 5 * time.Second
+// quorumLimit is how long hasQuorum waits for an answer.
+const quorumLimit = 5 * time.Second
 
-// catchUp makes a linearizable read, and reports whether it has succeeded. The member then has all acknowledged writes.
-func catchUp(ctx context.Context, conn *grpc.ClientConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
+// hasQuorum reports whether the member answers a linearizable read.
+func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
+	ctx, cancel := context.WithTimeout(ctx, quorumLimit)
 	defer cancel()
 	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	return err == nil

@@ -147,8 +147,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
-	p.Command = command("changes", slices.Concat(args, bounds)...)
-	p.BringBack = command("apply", append(args, atFlag(p.Head.From))...)
+	p.Command = c.command("changes", slices.Concat(args, bounds)...)
+	p.BringBack = c.command("apply", append(args, atFlag(p.Head.From))...)
 	return nil
 }
 

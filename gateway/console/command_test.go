@@ -9,13 +9,16 @@ import (
 
 // A key in a copied command reaches the program unchanged through the shell, whatever characters it contains.
 func TestCommand(t *testing.T) {
-	require.Equal(t, "pebbledash history apply /registry/pods/a/b --at=7", commandFor("/registry/pods/a/b", "apply", atFlag(7)))
+	c := &console{Config: Config{Prefix: "/k8s"}}
+	require.Equal(t, "pebbledash history apply /k8s/pods/a/b --at=7 --etcd-prefix=/k8s", c.commandFor("/k8s/pods/a/b", "apply", atFlag(7)))
+	c.Prefix = "/registry"
+	require.Equal(t, "pebbledash history apply /registry/pods/a/b --at=7", c.commandFor("/registry/pods/a/b", "apply", atFlag(7)))
 	for _, key := range []string{"--endpoints=http://example.com", "", "/registry/pods/", "/a\x00", "/a\n"} {
-		require.Empty(t, commandFor(key, "apply", atFlag(7)), key)
+		require.Empty(t, c.commandFor(key, "apply", atFlag(7)), key)
 	}
 	for _, key := range []string{"/a b", "/$(exit 1)", "/`exit 1`", "/it's", "/a;exit 1", "/a\nexit 1", `/a\'b"`, "/*", "/~ä", "/\x03%s'\r", "/\x1b[201~1", "/\xff\u202e"} {
-		require.NotRegexp(t, `[\p{Cc}\p{Cf}]`, commandFor(key, "apply", atFlag(7)))
-		out, err := exec.CommandContext(t.Context(), "sh", "-c", `pebbledash() { printf '%s|' "$@"; }; `+commandFor(key, "apply", atFlag(7))).Output()
+		require.NotRegexp(t, `[\p{Cc}\p{Cf}]`, c.commandFor(key, "apply", atFlag(7)))
+		out, err := exec.CommandContext(t.Context(), "sh", "-c", `pebbledash() { printf '%s|' "$@"; }; `+c.commandFor(key, "apply", atFlag(7))).Output()
 		require.NoError(t, err, key)
 		require.Equal(t, "history|apply|"+key+"|--at=7|", string(out))
 	}

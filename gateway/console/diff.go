@@ -89,7 +89,7 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
 		if _, err := objects.Decode(v.Value); err == nil {
-			p.BringBack = commandFor(p.Key, "apply", atFlag(v.Revision))
+			p.BringBack = c.commandFor(p.Key, "apply", atFlag(v.Revision))
 		}
 	}
 	return "What changed in " + c.short(p.Key), p, nil

@@ -81,7 +81,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	p.IsSecret = c.isSecretKey([]byte(key))
 	p.show(value, r.URL.Query().Get("reveal") == "yes")
 	if p.Kind != "" && !p.Then.isNow() {
-		p.BringBack = commandFor(key, "apply", atFlag(p.Mod))
+		p.BringBack = c.commandFor(key, "apply", atFlag(p.Mod))
 	}
 	return c.short(key), p, nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
@@ -87,7 +88,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Now: to == member.Moment{}, Command: commandFor(string(key), "versions")}
+	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Now: to == member.Moment{}, Command: c.commandFor(string(key), "versions")}
 	var last []*historypb.Version
 	bytes, isCut := 0, false
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, To: to},
@@ -139,7 +140,12 @@ func atFlag(revision int64) string { return "--at=" + strconv.FormatInt(revision
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
 
 // command returns a "pebbledash history" command line, quoted for a shell.
-func command(name string, args ...string) string { return shell("pebbledash history "+name, args...) }
+func (c *console) command(name string, args ...string) string {
+	if prefix := c.Prefix.Join(""); prefix != route.DefaultEtcdPrefix {
+		args = append(slices.Clip(args), "--etcd-prefix="+prefix)
+	}
+	return shell("pebbledash history "+name, args...)
+}
 
 // shell appends shell-quoted arguments to a command. It returns "" if an argument cannot be quoted.
 func shell(text string, args ...string) string {
@@ -175,11 +181,11 @@ func octal(s string) string {
 
 // commandFor returns a command line for one key. It returns "" if the command would interpret the key as something
 // else, such as a flag or a prefix.
-func commandFor(key, name string, args ...string) string {
+func (c *console) commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""
 	}
-	return command(name, append([]string{key}, args...)...)
+	return c.command(name, append([]string{key}, args...)...)
 }
 
 // versionAt returns the version of a key at a moment, or nil if the key did not exist then.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
@@ -45,7 +46,8 @@ const maxMessage = 16 << 20
 // The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	conn, err := first(ctx, cfg, logIn, onConnect)
-	if isUnreachable(err) && cfg.AllowNoQuorum && cfg.User == "" && ctx.Err() == nil {
+	// A learner is the last resort. It serves only a few calls, such as a full backup.
+	if (isLearner(err) || isUnreachable(err) && cfg.AllowNoQuorum && cfg.User == "") && ctx.Err() == nil {
 		if conn, failed := first(ctx, cfg, ping, onConnect); failed == nil {
 			return conn, nil
 		}
@@ -57,6 +59,8 @@ func isUnreachable(err error) bool {
 	c := status.Code(err)
 	return c == codes.Unavailable || c == codes.DeadlineExceeded
 }
+
+func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
 
 // first implements First. It calls greet on each new connection.
 func first(
@@ -78,9 +82,9 @@ func first(
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Try the next endpoint only if this endpoint is unreachable. Other errors, such as a bad password, would
-		// recur.
-		if !isUnreachable(err) || ctx.Err() != nil {
+		// Try the next endpoint only if this endpoint is unreachable or a learner. Other errors, such as a bad
+		// password, would recur.
+		if !isUnreachable(err) && !isLearner(err) || ctx.Err() != nil {
 			return nil, err
 		}
 		errs = append(errs, err)
@@ -123,14 +127,14 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	auth := pb.NewAuthClient(conn)
 	if cfg.User == "" {
 		_, err := auth.AuthStatus(asking, &pb.AuthStatusRequest{})
-		if isUnreachable(err) {
+		if isUnreachable(err) || isLearner(err) {
 			return nil, err
 		}
 		return ctx, nil // Any other answer shows that the server is up.
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {
-	case status.Code(err) == codes.FailedPrecondition: // Authentication is off. Continue without a token, as etcdctl does.
+	case status.Code(err) == codes.FailedPrecondition && !isLearner(err): // Authentication is off. Continue without a token, as etcdctl does.
 		return ctx, nil
 	case err != nil:
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
@@ -65,6 +66,13 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 		}
 		if !sameCompaction(now, compacted) {
 			return 0, errCompactedMeanwhile
+		}
+		last, err := file.Versions(ctx, func(*mvcc.Version) error { return nil })
+		if err != nil {
+			return 0, err
+		}
+		if max(last, now, mvcc.FirstRevision) < revision {
+			return 0, errOldSnapshot
 		}
 		return file.HashKV(ctx, revision, compacted)
 	})

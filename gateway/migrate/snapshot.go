@@ -155,6 +155,9 @@ func removeSnapshot(path string) error {
 	return nil
 }
 
+// errOldSnapshot means that a proxy has fetched the snapshot from a lagging member.
+const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
+
 func (m *mirror) copyNewSnapshot(ctx context.Context) error {
 	file, err := m.newSnapshot(ctx)
 	if err != nil {
@@ -164,8 +167,7 @@ func (m *mirror) copyNewSnapshot(ctx context.Context) error {
 		return err
 	}
 	if !m.src.runsPebbledash && m.batch.lastAcked < m.head {
-		// A proxy has asked a lagging member. The next attempt watches from the snapshot's revision.
-		return transientError("the snapshot ends before the revision at which the watch has started")
+		return errOldSnapshot // The next attempt watches from the snapshot's revision.
 	}
 	return nil
 }

@@ -230,13 +230,13 @@ func TestUnfinishedStreamMessages(t *testing.T) {
 	_, err := begin()
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 
-	first.arrived = []byte{0}
+	first.arrived = []byte{0, 0} // the last byte, and the first of the next message
 	_, whole, err := first.next(size, false)
 	require.NoError(t, err)
 	require.Len(t, whole, size-messagePrefix+1)
 	_, _, err = first.next(size, false)
 	require.ErrorIs(t, err, errNoMessage)
-	require.Zero(t, cap(first.current), "an idle stream must drop a large buffer")
+	require.Less(t, cap(first.current), streamWindow, "an idle stream must drop a large buffer")
 	_, err = begin()
 	require.ErrorIs(t, err, errNoMessage, "the finished message has made room")
 }

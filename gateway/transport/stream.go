@@ -99,8 +99,8 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 		if err := in.charge(len(rest)); err != nil {
 			return 0, nil, err
 		}
-		if len(rest) == 0 && cap(in.current) > 2*streamWindow {
-			in.current, in.at = nil, 0 // An idle stream must not keep the buffer of a large message.
+		if in.at > 0 && cap(in.current) > 2*streamWindow {
+			in.current, in.at = append([]byte(nil), rest...), 0 // An idle stream must not keep the buffer of a large message.
 		}
 		if err := in.take(wait); err != nil {
 			return 0, nil, err

@@ -29,13 +29,15 @@ groups:
         annotations:
           summary: The cluster has more members than Prometheus has targets.
           description: A pod may be pending, or a member was added and not started.
-      # Release c6eac26 does not report its voters, so the rule falls back on the number of all members.
+      # Release c6eac26 does not report its voters. The second part of the rule is for that release, and counts all members.
       - alert: PebbledashQuorumEndangered
         expr: >-
-          sum by (job) (up{job="pebbledash"} unless on (job, instance) etcd_server_is_learner{job="pebbledash"} == 1) * 2 <= (
-            max by (job) (pebbledash_member_voters{job="pebbledash"})
-            or max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"}))
-            or count by (job) (up{job="pebbledash"})
+          (sum by (job) (up{job="pebbledash"}) - (sum by (job) (etcd_server_is_learner{job="pebbledash"}) or 0 * count by (job) (up{job="pebbledash"}))) * 2
+            <= max by (job) (pebbledash_member_voters{job="pebbledash"})
+          or (
+            sum by (job) (up{job="pebbledash"}) * 2 <= (
+              max by (job) (count by (job, instance) (etcd_network_known_peers{job="pebbledash"})) or count by (job) (up{job="pebbledash"})
+            ) unless max by (job) (pebbledash_member_voters{job="pebbledash"})
           )
           or absent(up{job="pebbledash"})
         for: 1m

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
+	"io/fs"
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
@@ -82,7 +83,7 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		if m, err := r.Manifest(ctx, id); !isDamage(err) {
+		if m, err := r.Manifest(ctx, id); !isDamage(err) && !errors.Is(err, fs.ErrNotExist) {
 			return m, err
 		}
 	}

@@ -58,8 +58,7 @@ type Manifest struct {
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the time on the member's clock at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
-	// Unconfirmed is true if the backup's data may be stale, for example because the member had no quorum. Such a
-	// backup begins a new Line.
+	// Unconfirmed is true if the backup's data may be stale, for example because the member had no quorum.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`

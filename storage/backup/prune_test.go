@@ -77,6 +77,8 @@ func TestPruneWithHiddenManifest(t *testing.T) {
 	_, err = prune(t.Context(), backup.Config{Dir: "r", FS: hiding}, 1)
 	require.ErrorContains(t, err, "nothing was removed")
 	check(t, cfg, m.ID, content{"x": "1"})
+	_, err = create(t.Context(), backup.Config{Dir: "r", FS: hiding}, content{"x": "2"}, 6, second(1))
+	require.NoError(t, err, "the hidden manifest must not prevent new backups")
 }
 
 // TestPruneWithIncompleteBackup checks that Prune keeps the older backups while the newest lacks a file.

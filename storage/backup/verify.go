@@ -119,9 +119,16 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	if err != nil {
 		return false
 	}
-	id := c.Plan.Backup.ID
-	checks := now.Checks([]string{id})
-	return !slices.Contains(now.IDs, id) || len(checks) > 0 && len(checks[0].Plan.Segments) < len(c.Plan.Segments)
+	if !slices.Contains(now.IDs, c.Plan.Backup.ID) {
+		return true
+	}
+	listed := map[string]bool{}
+	for _, l := range now.Lines {
+		for _, s := range l.Segments {
+			listed[s.object()] = true
+		}
+	}
+	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
 // checkHole adds a hole to v's damage, unless a compaction caused it and a later backup follows it. It returns an

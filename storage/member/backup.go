@@ -56,6 +56,8 @@ type Checkpoint struct {
 	Name, Routes        string
 	// Revision is the backup's revision. The files contain every change up to it, and some later ones.
 	Revision int64
+	// Unconfirmed is true if newer revisions may exist, because the member had no quorum or could not catch up.
+	Unconfirmed bool
 	// Compacted is the compacted revision.
 	Compacted int64
 	// Mark identifies Revision in this cluster's history.
@@ -96,7 +98,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		leases := bk.leases.journal.cursor()
 		// Choose a revision that all groups have applied. The groups are not paused, because that would delay writes.
 		// So the files may also contain later changes, which a restore drops (mvcc.Adopt).
-		if c.Revision, err = bk.revision(ctx); err != nil {
+		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
 		c.Time = bk.cfg.Clock.Now()
@@ -133,13 +135,13 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
-func (bk *backups) revision(ctx context.Context) (int64, error) {
-	rev, err := bk.reads.readIndex(ctx)
-	if errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader) {
+func (bk *backups) revision(ctx context.Context) (rev int64, unconfirmed bool, err error) {
+	rev, err = bk.reads.readIndex(ctx)
+	if unconfirmed = errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader); unconfirmed {
 		bk.cfg.Logger.Warn("cannot confirm the newest revision with a quorum; the backup may lack the latest writes", "error", err)
 		rev, err = bk.reads.closedRevision(ctx)
 	}
-	return rev, err
+	return rev, unconfirmed, err
 }
 
 func (bk *backups) tryReserveCheckpoint() bool {

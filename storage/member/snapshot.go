@@ -25,9 +25,7 @@ import (
 //
 // The snapshot holds all groups at one revision, and includes every write acknowledged before the call. If there is
 // no quorum, the snapshot is taken at this member's closed revision, and may lack some of these writes.
-func (m *Member) Snapshot(
-	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
-) error {
+func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
 	if !m.hold() {
 		return group.ErrStopped
 	}
@@ -36,22 +34,20 @@ func (m *Member) Snapshot(
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.stopCtx, cancel)()
-	err := m.backups.snapshot(m.untilStop(ctx), storageVersion, clusterVersion, begin)
+	err := m.backups.snapshot(m.untilStop(ctx), begin)
 	if err != nil && m.stopCtx.Err() != nil {
 		return group.ErrStopped
 	}
 	return err
 }
 
-func (bk *backups) snapshot(
-	ctx context.Context, storageVersion, clusterVersion string, begin func(size int64) io.Writer,
-) error {
+func (bk *backups) snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
 	view, err := bk.newView(ctx)
 	if err != nil {
 		return err
 	}
 	defer view.Close()
-	src := snapshot.Source{View: view, StorageVersion: storageVersion, ClusterVersion: clusterVersion}
+	src := snapshot.Source{View: view}
 	if err := bk.describe(&src); err != nil {
 		return err
 	}
@@ -66,7 +62,7 @@ func (bk *backups) snapshot(
 func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 	stores := bk.backend.stores()
 	for {
-		rev, err := bk.revision(ctx)
+		rev, _, err := bk.revision(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -39,7 +39,7 @@ func save(t *testing.T, m *member.Member) string {
 	path := filepath.Join(t.TempDir(), "snapshot.db")
 	var file bytes.Buffer
 	length := int64(0)
-	require.NoError(t, m.Snapshot(t.Context(), "3.7.0", "3.7.0", func(size int64) io.Writer {
+	require.NoError(t, m.Snapshot(t.Context(), func(size int64) io.Writer {
 		length = size
 		return &file
 	}))
@@ -355,7 +355,7 @@ func TestSnapshotStops(t *testing.T) {
 	r, w := io.Pipe()
 	failed := make(chan error, 1)
 	go func() {
-		err := m.Snapshot(t.Context(), "", "", func(int64) io.Writer { return w })
+		err := m.Snapshot(t.Context(), func(int64) io.Writer { return w })
 		_ = w.CloseWithError(err)
 		failed <- err
 	}()
@@ -370,7 +370,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.ErrorIs(t, err, group.ErrStopped)
 	require.ErrorIs(t, <-failed, group.ErrStopped)
 	require.NoError(t, <-closed)
-	require.ErrorIs(t, m.Snapshot(t.Context(), "", "", nil), group.ErrStopped)
+	require.ErrorIs(t, m.Snapshot(t.Context(), nil), group.ErrStopped)
 }
 
 // TestRestoreRefuses: a failed restore leaves nothing behind.

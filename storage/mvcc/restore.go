@@ -44,13 +44,13 @@ const MaxImported = 7 << 60
 func (r *Restore) Version(v *Version) error {
 	rev := v.Rev
 	switch last := r.last; {
-	case rev.Main <= 0 || rev.Main > MaxImported || rev.Sub < 0 || rev.Sub > maxSub:
+	case rev.Main <= 0 || rev.Sub < 0 || rev.Sub > maxSub:
 		return fmt.Errorf("mvcc: cannot restore a change with the invalid revision %d.%d", rev.Main, rev.Sub)
 	case rev.Main < last.Main || rev.Main == last.Main && rev.Sub <= last.Sub:
 		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
 	case len(v.Key) == 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d has no key", rev.Main, rev.Sub)
-	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0):
+	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0 || v.Head.Version > MaxImported):
 		return fmt.Errorf("mvcc: restore: revision %d.%d of key %q has inconsistent metadata: version %d, create revision %d, mod revision %d",
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
@@ -113,6 +113,9 @@ func (r *Restore) commit() error {
 // scrubbed revisions may be 0.
 // REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
+	if revision > MaxImported {
+		return fmt.Errorf("mvcc: cannot restore data at revision %d: the revision is too high", revision)
+	}
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
 		return fmt.Errorf("mvcc: cannot restore data with inconsistent revisions: current revision %d, compacted up to "+
 			"%d, old versions deleted up to %d, newest write at %d",

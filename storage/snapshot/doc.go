@@ -16,10 +16,10 @@
 //	                  confState                            raft's configuration, as JSON
 //	                  scheduledCompactRev                  revision (17): reads below it are refused
 //	                  finishedCompactRev                   revision (17): rows below it are gone
-//	                  storageVersion                       such as 3.7.0
+//	                  storageVersion                       such as 3.6.0
 //	members           id in hexadecimal                    a member, as JSON
 //	members_removed   id in hexadecimal                    "removed"
-//	cluster           clusterVersion                       such as 3.7.0
+//	cluster           clusterVersion                       such as 3.6.0
 //	alarm, auth, authUsers, authRoles                      see Tables
 //
 // Integers are big-endian. If the store's latest revisions changed no key, the bucket "key" ends with a tombstone of an

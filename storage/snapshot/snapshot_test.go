@@ -71,7 +71,7 @@ func (s *stores) write(rev int64) (path string, f *snapshot.File) {
 	require.NoError(s.t, err)
 	defer view.Close()
 	w, err := snapshot.New(s.t.Context(), snapshot.Source{
-		View: view, StorageVersion: "3.7.0", ClusterVersion: "3.7.0", Voters: []uint64{1, 2}, Learners: []uint64{3},
+		View: view, Voters: []uint64{1, 2}, Learners: []uint64{3},
 		Members: []snapshot.Member{{ID: 0xab, Name: "a", PeerURLs: []string{"http://h:1"}}}, Removed: []uint64{0xcd},
 		Tables: snapshot.Tables{"authUsers": {"root": []byte("1")}},
 	})
@@ -128,7 +128,7 @@ func TestFormat(t *testing.T) {
 	}
 	want := map[string]map[string]string{
 		"alarm": {}, "auth": {}, "authRoles": {}, "authUsers": {"root": "1"},
-		"cluster": {"clusterVersion": "3.7.0"},
+		"cluster": {"clusterVersion": "3.6.0"},
 		"key": {
 			"\x00\x00\x00\x00\x00\x00\x00\x02_\x00\x00\x00\x00\x00\x00\x00\x00": kv(&mvccpb.KeyValue{Key: []byte("a"), Value: []byte("1"), CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}),
 			"\x00\x00\x00\x00\x00\x00\x00\x02_\x00\x00\x00\x00\x00\x00\x00\x01": kv(&mvccpb.KeyValue{Key: []byte("z"), CreateRevision: 2, ModRevision: 2, Version: 1, Lease: 7}),
@@ -142,7 +142,7 @@ func TestFormat(t *testing.T) {
 		"members":         {"ab": `{"id":171,"peerURLs":["http://h:1"],"name":"a"}`},
 		"members_removed": {"cd": "removed"},
 		"meta": {
-			"confState": `{"voters":[1,2],"learners":[3],"auto_leave":false}`, "storageVersion": "3.7.0",
+			"confState": `{"voters":[1,2],"learners":[3],"auto_leave":false}`, "storageVersion": "3.6.0",
 			"consistent_index": "\x00\x00\x00\x00\x00\x00\x00\x05", "term": "\x00\x00\x00\x00\x00\x00\x00\x01",
 		},
 	}

@@ -16,6 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
+// fileVersion is the etcd version that a written file declares. etcd 3.6 refuses a higher one, and etcd 3.7 has the
+// same buckets.
+const fileVersion = "3.6.0"
+
 // Source is the content of a snapshot.
 type Source struct {
 	// View provides the keys, the leases, and core's applied position.
@@ -24,8 +28,6 @@ type Source struct {
 	Voters, Learners []uint64
 	Members          []Member
 	Removed          []uint64
-	// StorageVersion and ClusterVersion are the versions of the etcd release that Pebbledash emulates.
-	StorageVersion, ClusterVersion string
 	// Tables are the rows of the buckets alarm, auth, authRoles and authUsers.
 	Tables Tables
 }
@@ -151,7 +153,7 @@ func (wr *Writer) fill(w *bolt.Writer, writeKeys func() error) error {
 			return err
 		}
 	}
-	if err := fillRows(w, bucketCluster, map[string][]byte{rowClusterVersion: []byte(wr.src.ClusterVersion)}); err != nil {
+	if err := fillRows(w, bucketCluster, map[string][]byte{rowClusterVersion: []byte(fileVersion)}); err != nil {
 		return err
 	}
 	if err := w.Bucket(bucketKey); err != nil {
@@ -212,7 +214,7 @@ func (wr *Writer) fillCluster(w *bolt.Writer) error {
 		rowConfState:       conf,
 		rowConsistentIndex: binary.BigEndian.AppendUint64(nil, applied.Index),
 		rowTerm:            binary.BigEndian.AppendUint64(nil, applied.Term),
-		rowStorageVersion:  []byte(wr.src.StorageVersion),
+		rowStorageVersion:  []byte(fileVersion),
 	}
 	if view.Compacted > 0 {
 		meta[rowScheduledCompact] = appendRevision(nil, mvcc.Revision{Main: view.Compacted})

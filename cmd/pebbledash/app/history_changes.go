@@ -160,7 +160,7 @@ name them.`
 		}
 		a.onlyChanged = true
 		var all []*historyclient.Record
-		left := 0
+		left, unreadable := 0, 0
 		for _, t := range targets {
 			before := historyclient.Describer{Plain: shortValue}
 			err := a.versions(t, func(v *historypb.Version) error {
@@ -169,7 +169,10 @@ name them.`
 				}
 				r := before.Describe(v)
 				switch {
-				case v.Revision <= a.head.From || !matches(selector, before.Object, before.Before):
+				case v.Revision <= a.head.From:
+				case !selector.Empty() && before.Object == nil && before.Before == nil:
+					unreadable++
+				case !matches(selector, before.Object, before.Before):
 				case !*withStatus && r.OnlyStatus():
 					left++
 				default:
@@ -184,6 +187,9 @@ name them.`
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 		if left > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown; use --status to show them\n", left)
+		}
+		if unreadable > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d changes are not shown, because their labels cannot be read; they may be encrypted\n", unreadable)
 		}
 		if note := a.coverageNote(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)

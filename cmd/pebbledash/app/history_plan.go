@@ -124,8 +124,8 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 			return nil
 		})
 	}
-	// Skip the check if the user may not read the namespace.
 	if isForbidden(err) {
+		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: you may not read the namespace kube-system")
 		return nil
 	}
 	return err

@@ -216,3 +216,13 @@ func TestDiffOfUnknownKind(t *testing.T) {
 	require.NotContains(t, diff(slices.Clone), "may differ")
 	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
 }
+
+// A label selector must not hide the changes of encrypted objects without a word.
+func TestChangesOfEncryptedObjects(t *testing.T) {
+	_, addr := startSingle(t)
+	_, err := connect(t, nil, "http://"+addr).Put(t.Context(), "/registry/secrets/shop/s", "k8s:enc:aescbc:v1:key:data")
+	require.NoError(t, err)
+	code, _, stderr := runMain(t, nil, words("history changes -n shop -l app=web --from=1 --endpoints=http://"+addr)...)
+	require.Zero(t, code, stderr)
+	require.Contains(t, stderr, "1 changes are not shown")
+}

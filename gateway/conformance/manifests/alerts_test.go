@@ -146,6 +146,15 @@ func TestAlerts(t *testing.T) {
 		require.Equal(t, lost, slices.Contains(firing(t, alerts, healthy+"\t"+series+"\n"), "PebbledashQuorumEndangered"), series)
 	}
 
+	alone := "load 1m\n\t" + `up{job="pebbledash",instance="m1"} 1+0x60
+	etcd_server_is_learner{job="pebbledash",instance="m1"} 1+0x60
+	pebbledash_member_voters{job="pebbledash",instance="m1"} 1+0x60`
+	require.Contains(t, firing(t, alerts, alone), "PebbledashQuorumEndangered", "only a learner is left")
+	require.NotContains(t, firing(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60
+	up{job="pebbledash",instance="m2"} 1+0x60
+	etcd_server_is_learner{job="pebbledash",instance="m2"} 1+0x60
+	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner of release c6eac26")
+
 	// A new follower has counted a gap before its first scrape.
 	require.Equal(t, []string{"PebbledashBackupGap"},
 		firing(t, alerts, healthy+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))

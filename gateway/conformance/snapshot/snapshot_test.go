@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -27,7 +28,7 @@ const (
 )
 
 // binaries holds the paths of the programs that the tests run.
-type binaries struct{ pebbledash, etcd, etcdctl, etcdutl string }
+type binaries struct{ pebbledash, etcd, etcdctl, etcdutl, newestEtcdutl string }
 
 func resolve(t *testing.T) binaries {
 	t.Helper()
@@ -45,6 +46,10 @@ func resolve(t *testing.T) binaries {
 		peer, err := server.ResolvePeer(t.Context(), name)
 		require.NoError(t, err)
 		*path = peer.Path
+	}
+	b.newestEtcdutl = b.etcdutl
+	if dir := os.Getenv("PEBBLEDASH_OLDER_ETCD"); dir != "" { // See older.sh.
+		b.etcd, b.etcdutl = filepath.Join(dir, "etcd"), filepath.Join(dir, "etcdutl")
 	}
 	return b
 }
@@ -306,7 +311,7 @@ func TestRoundTrip(t *testing.T) {
 		file := dir(name)
 		run(t, b.etcdctl, "--endpoints="+url, "--user=root:"+password, "snapshot", "save", file)
 		for _, format := range []string{"simple", "json", "fields"} {
-			require.Equal(t, run(t, b.etcdutl, "snapshot", "status", file, "-w", format),
+			require.Equal(t, run(t, b.newestEtcdutl, "snapshot", "status", file, "-w", format),
 				run(t, b.pebbledash, "snapshot", "status", file, "-w", format))
 		}
 		return file
