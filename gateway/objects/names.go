@@ -105,7 +105,7 @@ var clusterWide = []string{
 	"clusterrolebindings", "clusterroles", "clustertrustbundles", "csidrivers", "csinodes", "deviceclasses", "devicetaintrules",
 	"flowschemas", "ingressclasses", "ipaddresses", "minions", "mutatingadmissionpolicies", "mutatingadmissionpolicybindings",
 	"mutatingwebhookconfigurations", "namespaces", "persistentvolumes", "priorityclasses", "prioritylevelconfigurations",
-	"resourceslices", "runtimeclasses", "servicecidrs", "storageclasses", "storageversionmigrations", "storageversions",
+	"resourcepoolstatusrequests", "resourceslices", "runtimeclasses", "servicecidrs", "storageclasses", "storageversionmigrations", "storageversions",
 	"validatingadmissionpolicies", "validatingadmissionpolicybindings", "validatingwebhookconfigurations", "volumeattachments",
 	"volumeattributesclasses",
 }

@@ -183,7 +183,7 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 }
 
 // RequestLeadership tries to make this replica the leader. Normally it asks the current leader for a transfer. If
-// leaderGone is set or no leader is known, it starts an election at once.
+// leaderGone is set or no leader is known, it starts an election at once, unless it is campaigning already.
 func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()

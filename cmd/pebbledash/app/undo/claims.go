@@ -25,12 +25,11 @@ type claimUsers struct {
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
-	// ownersByUID is Plan.ownersByUID.
-	ownersByUID map[types.UID][]metav1.OwnerReference
+	plan     *Plan
 }
 
 func (p *Plan) claimUsers() claimUsers {
-	u := claimUsers{map[Ref][]*Step{}, map[Ref][]*Step{}, map[types.UID][]*Step{}, p.ownersByUID}
+	u := claimUsers{map[Ref][]*Step{}, map[Ref][]*Step{}, map[types.UID][]*Step{}, p}
 	for _, s := range p.writeSteps() {
 		if s.Action == Create {
 			u.byOldUID[s.old.GetUID()] = []*Step{s}
@@ -65,7 +64,7 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	for owners := claim.old.GetOwnerReferences(); len(owners) > 0; owners = owners[1:] {
 		if uid := owners[0].UID; !seen[uid] {
 			seen[uid] = true
-			makers, owners = append(makers, u.byOldUID[uid]...), append(owners, u.ownersByUID[uid]...)
+			makers, owners = append(makers, u.byOldUID[uid]...), append(owners, u.plan.ownersByUID[uid]...)
 		}
 	}
 	return makers
@@ -198,7 +197,7 @@ func (s *Step) keepVolumeBinding() error {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	if wanted.Cmp(capacity) < 0 {
+	if wanted.Cmp(capacity) <= 0 { // A request may be lowered only to a size above the capacity.
 		copyField(s.After, s.newest, size...)
 	}
 	return nil

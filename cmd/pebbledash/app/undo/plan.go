@@ -58,7 +58,7 @@ type Plan struct {
 	releases map[string]bool
 	// deleting lists the namespaces and CustomResourceDefinitions whose deletion is under way.
 	deleting []Ref
-	// autoscaled holds the workloads that an autoscaler scales.
+	// autoscaled has an entry for each target of an autoscaler. The value is true if the autoscaler has scaled it to 0.
 	autoscaled map[scaleTarget]bool
 }
 
@@ -234,12 +234,12 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		s.After, kept = &unstructured.Unstructured{Object: fields}, m.keptFields
 	}
 	switch n := replicasOf(is); {
-	case n > 0 && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
+	case (n > 0 || p.autoscaled[asTarget(s.newest)]) && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// The object was scaled to 0. That leaves spec.replicas without a field manager, and disables any autoscaler.
-		// So no controller owns the field, and the old replica count is always restored.
+		// A person has scaled the object to 0. That leaves spec.replicas without a field manager, and disables any
+		// autoscaler. So no controller owns the field, and the old replica count is restored.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

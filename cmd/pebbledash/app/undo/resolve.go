@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -112,6 +114,8 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
+		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The URL is unknown.
+			return fmt.Errorf("it is stored as %s, which kube-apiserver does not serve", s.old.GetAPIVersion())
 		case apierrors.IsNotFound(err):
 			return errLeaving
 		case err != nil:
@@ -202,17 +206,23 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 
 type scaleTarget struct{ namespace, kind, name string }
 
+func asTarget(obj *unstructured.Unstructured) scaleTarget {
+	return scaleTarget{obj.GetNamespace(), obj.GetKind(), obj.GetName()}
+}
+
 // findAutoscalers records which workloads have an autoscaler, either in the cluster or in the plan.
 func (p *Plan) findAutoscalers(ctx context.Context) error {
-	note := func(autoscaler *unstructured.Unstructured) {
+	note := func(autoscaler *unstructured.Unstructured, isIdle bool) {
 		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
-		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = true
+		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = isIdle
+	}
+	for _, s := range p.writeSteps() {
+		if kindOf(s.old) == kindAutoscaler {
+			note(s.old, false)
+		}
 	}
 	listed := map[string]bool{}
 	for _, s := range p.writeSteps() {
-		if kindOf(s.old) == kindAutoscaler {
-			note(s.old)
-		}
 		if listed[s.Namespace] || nested(s.old, "spec", "replicas") == nil {
 			continue
 		}
@@ -225,15 +235,22 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 			return fmt.Errorf("cannot list autoscalers: %w", err)
 		}
 		for i := range list.Items {
-			note(&list.Items[i])
+			note(&list.Items[i], hasScaledToZero(&list.Items[i]))
 		}
 	}
 	return nil
 }
 
+// hasScaledToZero reports whether an autoscaler has itself stopped all pods of its target.
+func hasScaledToZero(autoscaler *unstructured.Unstructured) bool {
+	return slices.ContainsFunc(itemsAt(autoscaler, "status", "conditions"), func(c *unstructured.Unstructured) bool {
+		return text(c, "type") == "ScaledToZero" && text(c, "status") == "True"
+	})
+}
+
 // isAutoscaled reports whether a workload is an autoscaler's target, or was last scaled by a controller.
 func (p *Plan) isAutoscaled(obj *unstructured.Unstructured) bool {
 	scaled := slices.ContainsFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "scale" })
-	return p.autoscaled[scaleTarget{obj.GetNamespace(), obj.GetKind(), obj.GetName()}] ||
-		scaled && p.owners(obj).field("spec", "replicas").onlyControllers()
+	_, isTarget := p.autoscaled[asTarget(obj)]
+	return isTarget || scaled && p.owners(obj).field("spec", "replicas").onlyControllers()
 }
