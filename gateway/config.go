@@ -13,6 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -162,7 +163,8 @@ func (c Config) withDefaults() Config {
 	or(&c.MaxTxnOps, 128)
 	or(&c.StreamChunkBytes, streamChunkBytes)
 	or(&c.MaxConcurrentStreams, math.MaxUint32)
-	or(&c.MaxConnections, 1<<14)
+	// Leave half of the file descriptors to the store, which stops if it cannot open a file.
+	or(&c.MaxConnections, min(1<<14, entrance.FileLimit()/2))
 	or(&c.MaxPendingConnections, 1<<10)
 	or(&c.HandshakeTimeout, 30*time.Second)
 	or(&c.KeepaliveMinTime, 5*time.Second)

@@ -81,6 +81,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if len(all) > 0 || prev == nil {
 		return all
 	}
+	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
+		return nil // A binding has no field manager, although it changes a condition that the scheduler may own.
+	}
 	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
 	// changed fields instead: a manager that changes a field becomes its owner.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
@@ -88,6 +91,11 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return nil
 	}
 	return all
+}
+
+func nodeOf(pod *unstructured.Unstructured) string {
+	name, _, _ := unstructured.NestedString(pod.Object, "spec", "nodeName")
+	return name
 }
 
 // MarksForDeletion reports whether the change from prev to obj marked the object for deletion. A delete request only

@@ -3,7 +3,8 @@
 rule_files:
   - rules.yaml
 scrape_configs:
-  # Members with systemd or kubeadm: --listen-metrics-urls.
+  # Members with systemd or kubeadm: --listen-metrics-urls. kubeadm sets it to 127.0.0.1, so put
+  # listen-metrics-urls=http://0.0.0.0:2381 into etcd.local.extraArgs.
   - job_name: pebbledash
     static_configs:
       - targets: ["10.0.0.1:2381", "10.0.0.2:2381", "10.0.0.3:2381"]

@@ -3,6 +3,7 @@ package entrance
 import (
 	"container/list"
 	"context"
+	"math"
 	"net"
 	"net/http"
 	"sync"
@@ -39,13 +40,18 @@ type httpConn struct {
 
 type connKey struct{}
 
+// FileLimit returns how many files the process may open.
+func FileLimit() int {
+	var files syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) != nil {
+		return math.MaxInt32
+	}
+	return int(min(files.Cur, math.MaxInt32))
+}
+
 // LimitHTTP bounds the connections of s. It wraps s.Handler, and sets s.ConnContext and s.ConnState.
 func LimitHTTP(s *http.Server) *HTTPLimiter {
-	h := &HTTPLimiter{limit: maxHTTP, conns: map[net.Conn]*httpConn{}}
-	var files syscall.Rlimit
-	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files) == nil {
-		h.limit = int(max(1, min(maxHTTP, files.Cur/filesPerHTTP)))
-	}
+	h := &HTTPLimiter{limit: max(1, min(maxHTTP, FileLimit()/filesPerHTTP)), conns: map[net.Conn]*httpConn{}}
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, _ := r.Context().Value(connKey{}).(net.Conn)

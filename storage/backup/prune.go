@@ -92,7 +92,7 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 		return nil, nil, nil, err
 	}
 	after, err := r.IDs(ctx)
-	if err == nil && !slices.Equal(before, after) {
+	if err == nil && (!slices.Equal(before, after) || c.vanishedErr == nil && !slices.Equal(before, c.IDs)) {
 		err = fmt.Errorf("repository %s: %w: another process has just added or removed a backup; try again", r, ErrInUse)
 	}
 	if err != nil {

@@ -39,7 +39,7 @@ func SpaceLeft(fs FS, dir string) (left, total uint64, ok bool, err error) {
 	if errors.Is(err, vfs.ErrUnsupported) {
 		return 0, 0, false, nil
 	}
-	return usage.AvailBytes, usage.TotalBytes, err == nil, err
+	return usage.AvailBytes, usage.TotalBytes, err == nil && usage.TotalBytes > 0, err
 }
 
 // WrapFaulty wraps fs so that inj decides which operations fail.

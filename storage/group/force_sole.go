@@ -90,8 +90,13 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		all[id] = true
 	}
 	l.mu.Lock()
-	lower, upper := max(l.truncated, store.Applied().Index)+1, l.last+1
+	applied := store.Applied().Index
+	lower, upper := applied+1, l.last+1
+	err = l.checkAppliedLocked(applied) // MakeSole must not append entries that would count as applied.
 	l.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
 	var bad error
 	_, err = l.readEntries(lower, upper, func(e *raftpb.Entry) (done bool) {
 		if e.GetType() != raftpb.EntryConfChange {

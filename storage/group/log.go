@@ -158,13 +158,21 @@ func (l *Log) Bootstrap(index, term uint64) error {
 	return nil
 }
 
+// checkAppliedLocked returns an error unless the log continues a state with the given applied index.
+func (l *Log) checkAppliedLocked(applied uint64) error {
+	if applied < l.truncated || applied > l.last {
+		return fmt.Errorf("group: the data directory is damaged: the last applied entry is %d, but the log starts after entry %d and ends at entry %d",
+			applied, l.truncated, l.last)
+	}
+	return nil
+}
+
 // start gives the log the state's applied index and configuration. It must be called before raft reads the log.
 func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if applied < l.truncated || applied > l.last {
-		return fmt.Errorf("group: the data directory is damaged: the last applied entry is %d, but the log starts after entry %d and ends at entry %d",
-			applied, l.truncated, l.last)
+	if err := l.checkAppliedLocked(applied); err != nil {
+		return err
 	}
 	l.applied, l.conf = applied, conf
 	committed, err := l.knownCommitted(max(l.hard.GetCommit(), applied))

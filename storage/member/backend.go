@@ -77,7 +77,8 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	be.cache = engine.NewCache(be.cfg.CacheBytes)
+	// Pebble counts the two memtables against the cache. Leave blocks at least half of the configured size.
+	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()
 	be.state, err = engine.Open(engine.Config{
 		Dir: be.dir.StateDir(), FS: be.cfg.FS,

@@ -34,6 +34,7 @@ import (
 //	<dir>/history/      the history, in Pebble, if it is kept; history.damaged/ is an unreadable one
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
+//	<dir>/member        an empty file that keeps etcd from starting here (see blockEtcd)
 //
 // VERSION is created last. At that point state/ and the logs exist, but hold no data yet. So a directory
 // without VERSION has no data, and the next start can initialize it again.
@@ -52,6 +53,9 @@ const (
 
 	checkpointsName = "checkpoints"
 	historyName     = "history"
+
+	// etcdName is the directory in which etcd keeps its data.
+	etcdName = "member"
 
 	// lostAndFound exists if the directory is the root of a file system.
 	lostAndFound = "lost+found"
@@ -200,6 +204,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		if err := d.check(want); err != nil {
 			return Identity{}, false, err
 		}
+		d.blockEtcd()
 		return d.version.identity, false, nil
 	}
 	if err := want.check(); err != nil {
@@ -218,7 +223,19 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 	}
 	d.version = v
+	d.blockEtcd()
 	return want, true, nil
+}
+
+// blockEtcd puts a file where etcd would create its directory. Otherwise an etcd that is started here by mistake, as by
+// "kubeadm upgrade" without patches, would ignore our data and serve an empty store.
+//
+// A member must be able to start on a full disk, so blockEtcd ignores errors.
+func (d *DataDir) blockEtcd() {
+	if info, err := d.fs.Stat(d.path(etcdName)); err == nil && (!info.IsDir() || d.fs.Remove(d.path(etcdName)) != nil) {
+		return // The file exists, or a directory that is not empty.
+	}
+	_ = d.writeFile(etcdName, nil, false)
 }
 
 // LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
@@ -321,7 +338,10 @@ func (d *DataDir) inspect() (*versionFile, error) {
 // directory holds etcd's data, has data in one of Pebbledash's subdirectories, or has too many unrelated files.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
-		data, err := d.list(d.fs.PathJoin("member", sub))
+		if info, err := d.fs.Stat(d.path(etcdName)); err == nil && !info.IsDir() {
+			break
+		}
+		data, err := d.list(d.fs.PathJoin(etcdName, sub))
 		if err != nil {
 			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}

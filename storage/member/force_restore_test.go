@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
@@ -116,4 +117,25 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 		_ = lags.Close() // It returns the same error.
 	}
 	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
+}
+
+// --force-new-cluster must not append to a log that ends before the state, because that would hide the damage.
+func TestForceNewClusterWithShortLog(t *testing.T) {
+	force := false
+	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })
+	n, oldLog := c.nodes[2], engine.NewMem()
+	n.close()
+	_, err := vfs.Clone(n.fs, oldLog, "data/raft", "raft")
+	require.NoError(t, err)
+	c.open(n)
+	n.put("core", "v")
+	n.close()
+	require.NoError(t, n.fs.RemoveAll("data/raft"))
+	_, err = vfs.Clone(oldLog, n.fs, "raft", "data/raft")
+	require.NoError(t, err)
+
+	force = true
+	for range 5 {
+		n.refused("the last applied entry is")
+	}
 }

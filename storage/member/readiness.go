@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // readiness decides when a starting member is ready to serve.
@@ -18,7 +19,8 @@ type readiness struct {
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
-	// published is set once the cluster has recorded this member's name and client URLs.
+	// published is set once the cluster has recorded this member's name and client URLs, and the member has the
+	// cluster's records.
 	published  atomic.Bool
 	ready      chan struct{}
 	closeReady sync.Once
@@ -72,7 +74,10 @@ func (m *Member) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
 		if m.tryPublish(ctx) == nil {
-			return
+			// A change of users has no revision, so firstPromise does not cover it. A linearizable read waits for it.
+			if _, err := m.reads.linearizableRevision(ctx, mvcc.OnlyCore); err == nil {
+				return
+			}
 		}
 		if m.awaitEither(ctx, sequencerChanged, membersChanged, m.cfg.electionTimeout()) != nil {
 			return

@@ -2,12 +2,17 @@ package member_test
 
 import (
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
@@ -54,4 +59,48 @@ func TestPublishAfterCrash(t *testing.T) {
 	members, err := m.LinearizableMembers(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, []string{"http://first:1"}, members[0].ClientURLs)
+}
+
+// A restarted member is not ready until it has the records that were written while it was down, such as the users.
+func TestReadyMemberHasTheRecords(t *testing.T) {
+	var opening atomic.Bool // The disk of a member that was opened meanwhile hangs afterwards.
+	released := make(chan struct{})
+	release := sync.OnceFunc(func() { close(released) })
+	defer release()
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		if opening.Load() {
+			cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if !opening.Load() && isWrite(op) {
+					<-released
+				}
+				return nil
+			}))
+		}
+	})
+	leader := c.leader()
+	late := c.except(leader)[0]
+	write := func(version int64) int64 {
+		version, err := leader.WriteRecords(t.Context(), "users", version, []mvcc.RecordWrite{{Key: "k", Value: []byte("v")}})
+		require.NoError(t, err)
+		return version
+	}
+	version := write(0)
+	_, _, err := late.LinearizableRecords(t.Context(), "users")
+	require.NoError(t, err)
+	late.close()
+	version = write(version)
+
+	opening.Store(true)
+	require.NoError(t, late.open())
+	opening.Store(false)
+	select {
+	case <-late.Ready():
+	case <-time.After(2 * time.Second): // This only gives a faulty member time to become ready.
+		release()
+		late.ready()
+	}
+	got, _, err := late.Records("users")
+	require.NoError(t, err)
+	require.Equal(t, version, got)
 }

@@ -151,7 +151,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		return func() error {
 			var errs []error
-			for _, name := range []string{versionName, tempName, originName, logName, logFilesName, stateName, historyName, lockName, holderName} {
+			for _, name := range []string{versionName, tempName, originName, logName, logFilesName, stateName, historyName, lockName, holderName, etcdName} {
 				errs = append(errs, fsys.RemoveAll(fsys.PathJoin(dir, name)))
 			}
 			return errors.Join(errs...)

@@ -414,3 +414,16 @@ func TestLastMember(t *testing.T) {
 	require.NoError(t, err)
 	goesOn(forced)
 }
+
+// etcd must not found an empty cluster in the data directory of a Pebbledash member.
+func TestEtcdRefusesOurDirectory(t *testing.T) {
+	b := resolve(t)
+	dir, one := filepath.Join(t.TempDir(), "data"), places(t, 1)
+	stop(t, start(t, b.pebbledash, dir, one, 0))
+	etcd, err := server.Start(t.Context(), server.Config{Binary: b.etcd, DataDir: dir})
+	if err == nil {
+		stop(t, etcd)
+	}
+	require.ErrorContains(t, err, "not a directory")
+	stop(t, start(t, b.pebbledash, dir, one, 0))
+}

@@ -6,11 +6,9 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/minio/minio-go/v7"
@@ -90,7 +88,7 @@ func New(cfg Config) (*Bucket, error) {
 		}
 		transport.TLSClientConfig.RootCAs = cfg.RootCAs
 	}
-	options := &minio.Options{Creds: newCredentials(cfg.Getenv), Secure: secure, Transport: regionRetries{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
+	options := &minio.Options{Creds: newCredentials(cfg.Getenv, cfg.Clock), Secure: secure, Transport: wholeAnswers{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
 	if cfg.PathStyle {
 		options.BucketLookup = minio.BucketLookupPath
 	}
@@ -117,47 +115,19 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 	if dir != "" {
 		prefix += dir + "/"
 	}
-	options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true}
-	for attempt := 1; ; attempt++ {
-		var err error
-		for o := range b.client.ListObjectsIter(ctx, b.name, options) {
-			if err = o.Err; err != nil {
-				break
-			}
-			alive.Reset(requestLimit)
-			options.StartAfter, attempt = o.Key, 1
-			// Skip the empty objects that web consoles create to represent folders.
-			if !strings.HasSuffix(o.Key, "/") {
-				if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
-					return err
-				}
+	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
+		if o.Err != nil {
+			return cmp.Or(context.Cause(ctx), o.Err)
+		}
+		alive.Reset(requestLimit)
+		// Skip the empty objects that web consoles create to represent folders.
+		if !strings.HasSuffix(o.Key, "/") {
+			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
+				return err
 			}
 		}
-		if !isTruncated(err) || attempt == maxAttempts {
-			// If the context is canceled, minio-go ends the listing without an error.
-			return cmp.Or(context.Cause(ctx), err)
-		}
 	}
-}
-
-// isTruncated reports whether the body of a response was cut short. minio-go does not retry such a request.
-func isTruncated(err error) bool {
-	_, ofRequest := errors.AsType[*url.Error](err)
-	return !ofRequest && (errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET))
-}
-
-// regionRetries is a RoundTripper that retries the lookup of the bucket's region if the connection fails.
-// Without it, minio-go would give up at once.
-type regionRetries struct{ http.RoundTripper }
-
-func (t regionRetries) RoundTrip(r *http.Request) (*http.Response, error) {
-	for attempt := 1; ; attempt++ {
-		answer, err := t.RoundTripper.RoundTrip(r)
-		broken := errors.Is(err, io.EOF) || isTruncated(err)
-		if !broken || attempt == maxAttempts || !r.URL.Query().Has("location") {
-			return answer, err
-		}
-	}
+	return context.Cause(ctx) // If the context is canceled, minio-go ends the listing without an error.
 }
 
 var errSilent = errors.New("the bucket has stopped responding")

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // roleLimit is the time limit for fetching the credentials of a role.
@@ -21,10 +23,13 @@ const roleLimit = 10 * time.Second
 type chain struct {
 	getenv  func(string) string
 	current credentials.Provider
+	// last holds the credentials that were retrieved last.
+	last  credentials.Value
+	clock clock.Clock
 }
 
-func newCredentials(getenv func(string) string) *credentials.Credentials {
-	return credentials.New(&chain{getenv: getenv})
+func newCredentials(getenv func(string) string, clock clock.Clock) *credentials.Credentials {
+	return credentials.New(&chain{getenv: getenv, clock: clock})
 }
 
 func (c *chain) IsExpired() bool { return c.current == nil || c.current.IsExpired() }
@@ -32,6 +37,15 @@ func (c *chain) IsExpired() bool { return c.current == nil || c.current.IsExpire
 func (c *chain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCredContext(nil) }
 
 func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
+	value, err := c.find(cc)
+	if err != nil && c.last.Expiration.After(c.clock.Now()) {
+		return c.last, nil // Credentials are renewed early, so the next request can try again.
+	}
+	c.last = value
+	return value, err
+}
+
+func (c *chain) find(cc *credentials.CredContext) (credentials.Value, error) {
 	c.current = nil
 	if id, secret := c.getenv("AWS_ACCESS_KEY_ID"), c.getenv("AWS_SECRET_ACCESS_KEY"); id != "" || secret != "" {
 		if id == "" || secret == "" {

@@ -1,12 +1,15 @@
 package s3_test
 
 import (
+	"io"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -29,4 +32,38 @@ func TestMissingCredentialsFile(t *testing.T) {
 	_, err = bucket.Get(t.Context(), "REPOSITORY")
 	require.ErrorContains(t, err, "absent")
 	require.NotErrorIs(t, err, fs.ErrNotExist)
+}
+
+// A failed renewal does not fail a request while the old credentials are valid.
+func TestFailedRenewal(t *testing.T) {
+	now := clock.NewManual(time.Unix(1000, 0))
+	var fetches atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path != "/credentials":
+			_, _ = io.WriteString(w, "<ListBucketResult/>")
+		case fetches.Add(1) == 1: // minio-go reads the real clock, so it renews these credentials at each request.
+			_, _ = io.WriteString(w, `{"AccessKeyId":"a","SecretAccessKey":"b","Expiration":"1970-01-01T01:00:00Z"}`)
+		default:
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	}))
+	defer server.Close()
+	for _, name := range []string{
+		"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_PROFILE", "AWS_SHARED_CREDENTIALS_FILE",
+		"AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+	} {
+		t.Setenv(name, "")
+	}
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "true")
+	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", server.URL+"/credentials")
+	bucket, err := s3.New(s3.Config{Location: "s3://bucket", Endpoint: server.URL, Region: "r", Getenv: os.Getenv, Clock: now})
+	require.NoError(t, err)
+	for range 2 {
+		require.NoError(t, bucket.List(t.Context(), "", nil))
+	}
+	require.Greater(t, fetches.Load(), int64(1))
+	now.Advance(time.Hour)
+	require.ErrorContains(t, bucket.List(t.Context(), "", nil), "cannot get S3 credentials")
 }

@@ -135,8 +135,8 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins, as in
-// etcd 3.6.
+// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins.
+// etcd 3.6 refuses the pair, but release c6eac26 has accepted it.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return
@@ -144,6 +144,9 @@ func (o *ObsoleteOptions) Complete() {
 	for _, f := range obsoleteFlags {
 		if flag := o.fs.Lookup(f.name); flag.Changed {
 			o.warnings = append(o.warnings, "--"+f.name+" "+f.effect())
+			if successor := o.fs.Lookup(f.successor); successor != nil && successor.Changed {
+				o.warnings = append(o.warnings, "--"+f.name+" overrides the value of --"+f.successor+"; remove one of them")
+			}
 			if err := o.setSuccessor(f, flag.Value.String()); err != nil {
 				o.errs = append(o.errs, fmt.Errorf("--%s: %w", f.name, err))
 			}

@@ -31,9 +31,10 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 
 // forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// The control plane normally assigns these fields. Restore them only if a person had set them.
+	// The control plane normally assigns these fields. Restore them only if a person had set them. An address that
+	// was assigned has no manager, so for a Service any manager is enough.
 	for _, name := range assignedFields[kindOf(old)] {
-		if by.field("spec", name).hasPerson() {
+		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
 		}
 	}

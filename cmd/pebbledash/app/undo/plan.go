@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -282,6 +283,17 @@ func (p *Plan) prepareUpdate(s *Step) {
 	default:
 		s.Action = same
 	}
+	if s.Writes() && s.hasStuckRollout() {
+		s.Reason += "; afterwards delete its unready pods, because a StatefulSet does not replace them"
+	}
+}
+
+// hasStuckRollout reports whether s reverts the template of a StatefulSet that waits for an unready pod.
+func (s *Step) hasStuckRollout() bool {
+	ready, _ := nested(s.newest, "status", "readyReplicas").(int64)
+	pods, _ := nested(s.newest, "status", "replicas").(int64)
+	return kindOf(s.newest) == kindStatefulSet && ready < pods && text(s.newest, "spec", "podManagementPolicy") != "Parallel" &&
+		!reflect.DeepEqual(nested(s.Before, "spec", "template"), nested(s.After, "spec", "template"))
 }
 
 // prepareCreation sets the manifest that recreates a deleted object. Fields that controllers have set, such as the

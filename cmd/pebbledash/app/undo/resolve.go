@@ -105,6 +105,9 @@ func (p *Plan) leaveHelmRecords() {
 func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	if s.Action == Create {
 		p.prepareCreation(s)
+		if s.Resource == volumes {
+			return p.rebindSurvivingClaim(ctx, s)
+		}
 	}
 	if s.Action != Update {
 		return nil

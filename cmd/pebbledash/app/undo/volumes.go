@@ -156,6 +156,24 @@ func (s *Step) reserve(claim Ref) {
 	}
 }
 
+// rebindSurvivingClaim adds the claim's UID to the reservation of a recreated volume, if the claim has survived. A claim
+// that was once bound accepts its volume only with that UID.
+func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
+	ref := claimOf(s.After)
+	if ref == (Ref{}) {
+		return nil
+	}
+	claim, err := p.get(ctx, ref)
+	if err != nil || claim == nil {
+		return err
+	}
+	uid := string(claim.GetUID())
+	if claim.GetDeletionTimestamp() != nil || text(claim, "spec", "volumeName") != s.Name || uid != text(s.newest, "spec", "claimRef", "uid") {
+		return nil
+	}
+	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
+}
+
 // claimOf returns the claim that a volume is bound to or reserved for, or the zero Ref.
 func claimOf(volume *unstructured.Unstructured) Ref {
 	if name := text(volume, "spec", "claimRef", "name"); name != "" {

@@ -1,0 +1,49 @@
+package s3
+
+import (
+	"bytes"
+	"encoding/xml"
+	"errors"
+	"io"
+	"net/http"
+	"syscall"
+)
+
+// maxAnswerBytes limits the XML document of an answer. A page of a listing has about a megabyte at most.
+const maxAnswerBytes = 64 << 20
+
+// wholeAnswers is a RoundTripper that reads each XML answer before minio-go sees it.
+//
+// S3 may send the status 200 first, and then an error or only a part of the document. minio-go would not retry such a
+// request, and would take an error for the end of a listing.
+type wholeAnswers struct{ http.RoundTripper }
+
+func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {
+	for attempt := 1; ; attempt++ {
+		answer, err := t.try(r)
+		// minio-go retries all requests except the lookup of the bucket's region.
+		broken := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+		if !broken || attempt == maxAttempts || !r.URL.Query().Has("location") {
+			return answer, err
+		}
+	}
+}
+
+func (t wholeAnswers) try(r *http.Request) (*http.Response, error) {
+	answer, err := t.RoundTripper.RoundTrip(r)
+	query := r.URL.Query()
+	isDocument := query.Has("list-type") || query.Has("location") || query.Has("uploads") || r.Method == http.MethodPost
+	if err != nil || !isDocument || answer.StatusCode != http.StatusOK {
+		return answer, err
+	}
+	body, err := io.ReadAll(io.LimitReader(answer.Body, maxAnswerBytes))
+	if err = errors.Join(err, answer.Body.Close()); err != nil {
+		return nil, err
+	}
+	answer.Body = io.NopCloser(bytes.NewReader(body))
+	var document struct{ XMLName xml.Name }
+	if xml.Unmarshal(body, &document) != nil || document.XMLName.Local == "Error" {
+		answer.StatusCode, answer.Status = http.StatusInternalServerError, "500 Internal Server Error"
+	}
+	return answer, nil
+}
