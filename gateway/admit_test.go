@@ -71,7 +71,7 @@ func testAdmit(t *testing.T, by Transport) { //nolint:thelper // It is the body 
 		require.Equal(t, why == "panic", <-ended != nil)
 	}
 	// With a longer MaxWait, a queued call is served once a seat becomes free.
-	_, addr = serve(t, Config{Admission: limiter(t, time.Minute)}, store)
+	_, addr = serve(t, Config{Transport: by, Admission: limiter(t, time.Minute)}, store)
 	kv = pb.NewKVClient(dial(t, addr))
 	go put(within(t), ended)
 	<-enter

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,14 +46,23 @@ const maxMessage = 16 << 20
 //
 // The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
-	conn, err := first(ctx, cfg, logIn, onConnect)
-	// A learner is the last resort. It serves only a few calls, such as a full backup.
-	if (isLearner(err) || isUnreachable(err) && cfg.AllowNoQuorum && cfg.User == "") && ctx.Err() == nil {
-		if conn, failed := first(ctx, cfg, ping, onConnect); failed == nil {
+	conn, learners, err := first(ctx, cfg, logIn, onConnect)
+	if !isUnreachable(err) && !isLearner(err) || ctx.Err() != nil {
+		return conn, err
+	}
+	if cfg.AllowNoQuorum && cfg.User == "" {
+		cfg.Endpoints = slices.DeleteFunc(slices.Clone(cfg.Endpoints), func(e string) bool { return slices.Contains(learners, e) })
+		if conn, _, failed := first(ctx, cfg, ping, onConnect); failed == nil {
 			return conn, nil
 		}
 	}
-	return conn, err
+	// A learner is the last resort. It serves only a few calls, such as a full backup.
+	if cfg.Endpoints = learners; len(learners) > 0 {
+		if conn, _, failed := first(ctx, cfg, ping, onConnect); !isLearner(failed) {
+			return conn, failed
+		}
+	}
+	return nil, err
 }
 
 func isUnreachable(err error) bool {
@@ -62,37 +72,41 @@ func isUnreachable(err error) bool {
 
 func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
 
-// first implements First. It calls greet on each new connection.
+// first implements First. It calls greet on each new connection. It also returns the endpoints that have
+// refused as learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,
-) (*grpc.ClientConn, error) {
+) (_ *grpc.ClientConn, learners []string, _ error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
 		conn, err := connect(cfg, endpoint)
 		if err != nil {
-			return nil, err
+			return nil, learners, err
 		}
 		as, err := greet(ctx, cfg, conn)
 		if err == nil {
 			err = onConnect(as, conn)
 		}
 		if err == nil {
-			return conn, nil
+			return conn, learners, nil
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
 		// Try the next endpoint only if this endpoint is unreachable or a learner. Other errors, such as a bad
 		// password, would recur.
 		if !isUnreachable(err) && !isLearner(err) || ctx.Err() != nil {
-			return nil, err
+			return nil, learners, err
+		}
+		if isLearner(err) {
+			learners = append(learners, endpoint)
 		}
 		errs = append(errs, err)
 	}
 	if len(errs) == 0 {
-		return nil, errors.New("no endpoint specified; set --endpoints")
+		return nil, learners, errors.New("no endpoint specified; set --endpoints")
 	}
-	return nil, errors.Join(errs...)
+	return nil, learners, errors.Join(errs...)
 }
 
 // connect creates a connection. It interprets the endpoint as etcdctl does.

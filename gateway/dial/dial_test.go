@@ -2,37 +2,56 @@ package dial_test
 
 import (
 	"context"
+	"io"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// refusing starts a server that answers every call with err, and returns its address.
+// refusing starts a server that refuses the calls of the Auth service with err, and returns its address.
 func refusing(t *testing.T, err error) string {
 	t.Helper()
 	l, failed := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, failed)
-	s := grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return err }))
+	s := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		if method, _ := grpc.MethodFromServerStream(stream); strings.Contains(method, ".Auth/") {
+			return err
+		}
+		return stream.SendMsg(&emptypb.Empty{})
+	}))
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)
 	return l.Addr().String()
 }
 
 func TestLearnerIsTheLastResort(t *testing.T) {
-	learner, voter := refusing(t, rpctypes.ErrGRPCNotSupportedForLearner), refusing(t, rpctypes.ErrGRPCAuthNotEnabled)
-	for _, user := range []string{"", "root"} {
-		for _, endpoints := range [][]string{{learner, voter}, {learner}} {
-			cfg := dial.Config{Endpoints: endpoints, User: user, DialTimeout: time.Minute}
-			conn, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return nil })
-			require.NoError(t, err)
-			require.Equal(t, "passthrough:///"+endpoints[len(endpoints)-1], conn.Target())
-			require.NoError(t, conn.Close())
-		}
+	learner := refusing(t, rpctypes.ErrGRPCNotSupportedForLearner)
+	voter, noQuorum := refusing(t, rpctypes.ErrGRPCAuthNotEnabled), refusing(t, rpctypes.ErrGRPCNoLeader)
+	for _, c := range []struct {
+		cfg  dial.Config
+		want string
+	}{
+		{dial.Config{Endpoints: []string{learner, voter}}, voter},
+		{dial.Config{Endpoints: []string{learner, voter}, User: "root"}, voter},
+		{dial.Config{Endpoints: []string{learner, noQuorum}, AllowNoQuorum: true}, noQuorum},
+		{dial.Config{Endpoints: []string{noQuorum, learner}, User: "root"}, learner},
+	} {
+		c.cfg.DialTimeout = time.Minute
+		conn, err := dial.First(t.Context(), c.cfg, func(context.Context, *grpc.ClientConn) error { return nil })
+		require.NoError(t, err)
+		require.Equal(t, "passthrough:///"+c.want, conn.Target(), "%+v", c.cfg)
+		require.NoError(t, conn.Close())
 	}
+
+	cfg := dial.Config{Endpoints: []string{learner}, DialTimeout: time.Minute}
+	_, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return io.ErrShortWrite })
+	require.ErrorIs(t, err, io.ErrShortWrite, "the learner's refusal to log in must not hide the real error")
 }

@@ -854,6 +854,7 @@ func TestMetrics(t *testing.T) {
 		"pebbledash_watchcache_catchup_chunks_total/history": 0,
 		"pebbledash_watchcache_evicted_objects_total":        0,
 		"pebbledash_watchcache_bytes":                        0,
+		"pebbledash_watchcache_watch_key_bytes":              2,
 		"pebbledash_watchcache_limit_bytes":                  256 << 20,
 		"pebbledash_watchcache_window_bytes":                 3*eventOverhead + 6,
 		"pebbledash_watchcache_window_events":                3,

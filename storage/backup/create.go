@@ -79,11 +79,12 @@ func (c *Creation) generationOf(f File) string {
 // Close releases the lock.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// Newest returns the newest backup whose manifest is intact, or nil.
+// Newest returns the newest backup whose manifest is intact, or nil. In a bucket, it fails if a listed manifest is
+// missing: a frozen Prune may still remove the files of older backups.
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		if m, err := r.Manifest(ctx, id); !isDamage(err) && !errors.Is(err, fs.ErrNotExist) {
+		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
 	}

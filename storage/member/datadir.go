@@ -34,7 +34,7 @@ import (
 //	<dir>/history/      the history, in Pebble, if it is kept; history.damaged/ is an unreadable one
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
-//	<dir>/member        an empty file that keeps etcd from starting here (see blockEtcd)
+//	<dir>/member/snap   an empty file that keeps etcd from starting here (see blockEtcd)
 //
 // VERSION is created last. At that point state/ and the logs exist, but hold no data yet. So a directory
 // without VERSION has no data, and the next start can initialize it again.
@@ -54,8 +54,9 @@ const (
 	checkpointsName = "checkpoints"
 	historyName     = "history"
 
-	// etcdName is the directory in which etcd keeps its data.
-	etcdName = "member"
+	// etcd keeps its data in the directory etcdName, and needs the directory etcdSnapName.
+	etcdName     = "member"
+	etcdSnapName = "member/snap"
 
 	// lostAndFound exists if the directory is the root of a file system.
 	lostAndFound = "lost+found"
@@ -92,9 +93,10 @@ type DataDirConfig struct {
 
 // DataDir is a data directory that this process has locked. It is not safe for concurrent use.
 type DataDir struct {
-	fs   engine.FS
-	dir  string
-	lock io.Closer
+	fs     engine.FS
+	dir    string
+	lock   io.Closer
+	logger *slog.Logger
 	// newest is the newest readable format level.
 	newest group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
@@ -126,6 +128,7 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
+	d.logger = cfg.Logger
 	if d.dir == "" {
 		return nil, errors.New("no data directory specified")
 	}
@@ -227,15 +230,29 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd puts a file where etcd would create its directory. Otherwise an etcd that is started here by mistake, as by
+// blockEtcd puts a file where etcd would create a directory. Otherwise an etcd that is started here by mistake, as by
 // "kubeadm upgrade" without patches, would ignore our data and serve an empty store.
 //
-// A member must be able to start on a full disk, so blockEtcd ignores errors.
+// A member must be able to start on a full disk, so an error is only logged.
 func (d *DataDir) blockEtcd() {
-	if info, err := d.fs.Stat(d.path(etcdName)); err == nil && (!info.IsDir() || d.fs.Remove(d.path(etcdName)) != nil) {
-		return // The file exists, or a directory that is not empty.
+	if d.blocksEtcd() {
+		return
 	}
-	_ = d.writeFile(etcdName, nil, false)
+	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
+	if err == nil {
+		err = d.fs.Remove(d.path(etcdSnapName)) // This removes only an empty directory.
+	}
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		err = d.writeFile(etcdSnapName, nil, false)
+	}
+	if err != nil {
+		d.logger.Warn("cannot protect the data directory against an accidental start of etcd", "error", err)
+	}
+}
+
+func (d *DataDir) blocksEtcd() bool {
+	info, err := d.fs.Stat(d.path(etcdSnapName))
+	return err == nil && !info.IsDir()
 }
 
 // LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
@@ -338,8 +355,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 // directory holds etcd's data, has data in one of Pebbledash's subdirectories, or has too many unrelated files.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
-		if info, err := d.fs.Stat(d.path(etcdName)); err == nil && !info.IsDir() {
-			break
+		if sub == "snap" && d.blocksEtcd() {
+			continue
 		}
 		data, err := d.list(d.fs.PathJoin(etcdName, sub))
 		if err != nil {

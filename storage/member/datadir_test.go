@@ -102,7 +102,7 @@ func TestDataDir(t *testing.T) {
 	names, err := fsys.List(testDir)
 	require.NoError(t, err)
 	slices.Sort(names)
-	require.Equal(t, []string{"LOCK", "VERSION", "raft", "state"}, names)
+	require.Equal(t, []string{"LOCK", "VERSION", "member", "raft", "state"}, names)
 	content, err := d.readFile(versionName)
 	require.NoError(t, err)
 	// An older binary, which keeps the raft logs in a database, writes format 1. This binary writes format 6.

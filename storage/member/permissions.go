@@ -22,7 +22,7 @@ func MakePrivate(dir string) error {
 	}
 	for _, name := range []string{
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
-		versionName, tempName, lockName, holderName, peersName, originName, startedName,
+		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
 		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // name may be a link to another disk.
 		if err == nil {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 // readiness decides when a starting member is ready to serve.
@@ -73,16 +74,30 @@ func (m *Member) publish(ctx context.Context) {
 	}()
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
-		if m.tryPublish(ctx) == nil {
-			// A change of users has no revision, so firstPromise does not cover it. A linearizable read waits for it.
-			if _, err := m.reads.linearizableRevision(ctx, mvcc.OnlyCore); err == nil {
-				return
-			}
+		if m.tryPublish(ctx) == nil && m.awaitRecords(ctx) == nil {
+			return
 		}
 		if m.awaitEither(ctx, sequencerChanged, membersChanged, m.cfg.electionTimeout()) != nil {
 			return
 		}
 	}
+}
+
+// awaitRecords waits until this member has the cluster's current records, such as its users. A change of records has no
+// revision, so readiness.firstPromise does not cover it.
+func (m *Member) awaitRecords(ctx context.Context) error {
+	asking, cancel := m.withRequestTimeout(ctx)
+	defer cancel()
+	var p revline.Point
+	err := m.seq.retry(asking, func(ctx context.Context) (err error) {
+		p, err = m.reads.point(ctx, mvcc.OnlyCore)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	// Wait without a timeout. A lagging member might never catch up with a point that is renewed.
+	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 
 // tryPublish records this member's name and client URLs in the cluster, unless the cluster already has them.

@@ -16,5 +16,5 @@ for version in v3.5.36 v3.6.17; do
 		go build -C "$dir" -mod=mod -o etcdutl go.etcd.io/etcd/etcdutl/v3
 	fi
 	echo "etcd $version"
-	PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip' "$@"
+	PEBBLEDASH_OLDER_ETCD=$dir go test -count=1 -timeout=15m -run 'TestMigrat|TestFinish|TestRoundTrip|TestEtcdRefuses' "$@"
 done

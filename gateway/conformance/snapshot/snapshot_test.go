@@ -419,6 +419,7 @@ func TestLastMember(t *testing.T) {
 func TestEtcdRefusesOurDirectory(t *testing.T) {
 	b := resolve(t)
 	dir, one := filepath.Join(t.TempDir(), "data"), places(t, 1)
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, "member", "snap"), 0o700)) // An emptied etcd has left it.
 	stop(t, start(t, b.pebbledash, dir, one, 0))
 	etcd, err := server.Start(t.Context(), server.Config{Binary: b.etcd, DataDir: dir})
 	if err == nil {

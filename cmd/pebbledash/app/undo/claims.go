@@ -186,19 +186,21 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 }
 
 // keepVolumeBinding makes the step keep the current volume and size of an existing claim. Kubernetes can neither rebind
-// nor shrink a claim.
-func (s *Step) keepVolumeBinding() error {
+// nor shrink a claim. isGrowing is true if the step leaves an expansion pending.
+func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
-		return fmt.Errorf("the claim was recreated and no longer uses its old volume %s; first stop the "+
+		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; first stop the "+
 			"workload that uses the claim, then delete the claim", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	if wanted.Cmp(capacity) <= 0 { // A request may be lowered only to a size above the capacity.
-		copyField(s.After, s.newest, size...)
+	if wanted.Cmp(capacity) > 0 { // A request may be lowered only to a size above the capacity.
+		return false, nil
 	}
-	return nil
+	copyField(s.After, s.newest, size...)
+	requested, _ := resource.ParseQuantity(text(s.newest, size...))
+	return requested.Cmp(capacity) > 0 && !capacity.IsZero(), nil
 }

@@ -72,6 +72,9 @@ func (s *Step) isNotReadyError(err error) bool {
 }
 
 func (p *Plan) create(ctx context.Context, s *Step) error {
+	if err := p.checkClaimSurvives(ctx, s); err != nil {
+		return err
+	}
 	client := p.clientFor(s)
 	_, err := client.Create(ctx, s.After, metav1.CreateOptions{FieldManager: fieldManager, FieldValidation: metav1.FieldValidationStrict})
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {

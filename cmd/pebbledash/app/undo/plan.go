@@ -269,9 +269,13 @@ func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.setDesiredManifest(s)
 	s.Before = manifest(s.newest)
 	if kindOf(s.old) == kindClaim {
-		if err := s.keepVolumeBinding(); err != nil {
+		isGrowing, err := s.keepVolumeBinding()
+		if err != nil {
 			s.refuse(err)
 			return
+		}
+		if isGrowing {
+			kept = append(kept, "the size (its pending expansion can be reduced, but not cancelled)")
 		}
 	}
 	switch differs := !equal(s.Before, s.After); {

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -164,6 +165,10 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 		return nil
 	}
 	claim, err := p.get(ctx, ref)
+	if apierrors.IsForbidden(err) {
+		s.Reason += "; you may not read its claim, which stays Lost if it has survived"
+		return nil
+	}
 	if err != nil || claim == nil {
 		return err
 	}
@@ -172,6 +177,20 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 		return nil
 	}
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
+}
+
+// checkClaimSurvives returns errChanged if the step creates a volume for the UID of a claim that is gone. Kubernetes
+// would reclaim that volume, and might erase its disk.
+func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
+	uid := text(s.After, "spec", "claimRef", "uid")
+	if s.Resource != volumes || uid == "" {
+		return nil
+	}
+	claim, err := p.get(ctx, claimOf(s.After))
+	if err == nil && (claim == nil || string(claim.GetUID()) != uid || claim.GetDeletionTimestamp() != nil) {
+		return errChanged
+	}
+	return err
 }
 
 // claimOf returns the claim that a volume is bound to or reserved for, or the zero Ref.
