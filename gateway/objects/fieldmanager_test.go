@@ -23,9 +23,9 @@ func TestManagers(t *testing.T) {
 		return fmt.Sprintf(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"creationTimestamp":"2026-01-01T00:10:00Z","managedFields":[%s]},
 			"spec":{"replicas":%d,"template":{"spec":{"containers":[{"name":"a","image":"a:%d"}]}}}}`, strings.Join(entries, ","), replicas, tag)
 	}
-	pod := func(node, scheduled string) string {
-		return fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"managedFields":[%s]},"spec":{"nodeName":%q},"status":{"scheduled":%q}}`,
-			entry("scheduler", 10, `{"f:status":{"f:scheduled":{}}}`), node, scheduled)
+	pod := func(node, message string) string {
+		return fmt.Sprintf(`{"apiVersion":"v1","kind":"Pod","metadata":{"managedFields":[%s]},"spec":{"nodeName":%q},"status":{"message":%q}}`,
+			entry("scheduler", 10, `{"f:status":{"f:message":{}}}`), node, message)
 	}
 	create, edit := entry("create", 10, image), entry("edit", 10, replicas)
 	for _, c := range []struct{ name, before, after, want string }{
@@ -38,7 +38,7 @@ func TestManagers(t *testing.T) {
 		{"same second", deployment(1, 1, create, edit), deployment(2, 1, create, edit), "[edit]"},
 		{"same second, in a list", deployment(1, 1, create, edit), deployment(1, 2, create, edit), "[create]"},
 		{"not written by the owner", deployment(1, 1, create, entry("edit", 11, replicas)), deployment(1, 2, create, entry("edit", 11, replicas)), "[]"},
-		{"bound", pod("", "False"), pod("n", "True"), "[]"},
+		{"bound", pod("", "waiting"), pod("n", "scheduled"), "[]"},
 		{"first apply", deployment(1, 1), deployment(2, 1, entry("before-first-apply", 10, image), edit), "[edit]"},
 		{"marked", deployment(1, 1, edit), strings.Replace(deployment(2, 1, edit), `"metadata":{`, `"metadata":{"deletionTimestamp":"2026-01-01T00:20:00Z",`, 1), "[]"},
 	} {

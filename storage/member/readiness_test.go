@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -96,7 +97,7 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 	opening.Store(false)
 	select {
 	case <-late.Ready():
-	case <-time.After(2 * time.Second): // This only gives a faulty member time to become ready.
+	case <-clock.Real{}.After(2 * time.Second): // This only gives a faulty member time to become ready.
 		release()
 		late.ready()
 	}

@@ -348,7 +348,7 @@ func TestMigrationIsRefused(t *testing.T) {
 	select {
 	case err := <-ended:
 		require.Error(t, err)
-	case <-time.After(patience):
+	case <-clock.Real{}.After(patience):
 		t.Fatal("the migration of an idle source has not noticed the abort")
 	}
 	_, err = dst.Put(t.Context(), "b", "1")
