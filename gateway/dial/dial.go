@@ -47,7 +47,7 @@ const maxMessage = 16 << 20
 // The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
 	conn, learners, err := first(ctx, cfg, logIn, onConnect)
-	if !isUnreachable(err) && !isLearner(err) || ctx.Err() != nil {
+	if !cannotServe(err) || ctx.Err() != nil {
 		return conn, err
 	}
 	if cfg.AllowNoQuorum && cfg.User == "" {
@@ -72,6 +72,9 @@ func isUnreachable(err error) bool {
 
 func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
 
+// cannotServe reports whether err concerns only one endpoint, so that another endpoint may succeed.
+func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) }
+
 // first implements First. It calls greet on each new connection. It also returns the endpoints that have
 // refused as learners.
 func first(
@@ -95,7 +98,7 @@ func first(
 		err = fmt.Errorf("%s: %w", endpoint, err)
 		// Try the next endpoint only if this endpoint is unreachable or a learner. Other errors, such as a bad
 		// password, would recur.
-		if !isUnreachable(err) && !isLearner(err) || ctx.Err() != nil {
+		if !cannotServe(err) || ctx.Err() != nil {
 			return nil, learners, err
 		}
 		if isLearner(err) {
@@ -141,7 +144,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	auth := pb.NewAuthClient(conn)
 	if cfg.User == "" {
 		_, err := auth.AuthStatus(asking, &pb.AuthStatusRequest{})
-		if isUnreachable(err) || isLearner(err) {
+		if cannotServe(err) {
 			return nil, err
 		}
 		return ctx, nil // Any other answer shows that the server is up.

@@ -67,14 +67,11 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 		if !sameCompaction(now, compacted) {
 			return 0, errCompactedMeanwhile
 		}
-		last, err := file.Versions(ctx, func(*mvcc.Version) error { return nil })
-		if err != nil {
-			return 0, err
-		}
-		if max(last, now, mvcc.FirstRevision) < revision {
+		hash, last, err := file.HashKV(ctx, revision, compacted)
+		if err == nil && max(last, now, mvcc.FirstRevision) < revision {
 			return 0, errOldSnapshot
 		}
-		return file.HashKV(ctx, revision, compacted)
+		return hash, err
 	})
 }
 

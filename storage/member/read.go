@@ -132,11 +132,7 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	ctx, cancel := rp.withRequestTimeout(ctx)
 	defer cancel()
-	var p revline.Point
-	err := rp.seq.retry(ctx, func(ctx context.Context) (err error) {
-		p, err = rp.point(ctx, groups)
-		return err
-	})
+	p, err := rp.awaitPoint(ctx, groups)
 	rp.trace(ctx).Mark(tracing.ReadPointReceived)
 	if err == nil {
 		rp.backend.line.ObserveRevision(p.Revision)
@@ -154,6 +150,15 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	}
 	rp.metrics.confirmation(err)
 	return p.Revision, err
+}
+
+// awaitPoint is like point, but asks again if the sequencer changes.
+func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
+	err = rp.seq.retry(ctx, func(ctx context.Context) (err error) {
+		p, err = rp.point(ctx, groups)
+		return err
+	})
+	return p, err
 }
 
 // ReadIndex waits until every write acknowledged before the call is applied here, and returns a revision

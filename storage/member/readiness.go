@@ -8,7 +8,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
 // readiness decides when a starting member is ready to serve.
@@ -88,11 +87,7 @@ func (m *Member) publish(ctx context.Context) {
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
-	var p revline.Point
-	err := m.seq.retry(asking, func(ctx context.Context) (err error) {
-		p, err = m.reads.point(ctx, mvcc.OnlyCore)
-		return err
-	})
+	p, err := m.reads.awaitPoint(asking, mvcc.OnlyCore)
 	if err != nil {
 		return err
 	}

@@ -7,18 +7,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns the hash that a member with the file's data computes for a revision (see mvcc.HashKV). Unlike etcd's
-// hash, it omits the rows that have no key.
-func (f *File) HashKV(ctx context.Context, revision, compacted int64) (uint32, error) {
-	live, err := f.liveAt(ctx, revision)
+// HashKV hashes the file's data at a revision, as a member would (see mvcc.HashKV). Unlike etcd's hash, it omits the
+// rows that have no key. HashKV also returns the greatest revision in the file.
+func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint32, maxRevision int64, err error) {
+	live, maxRevision, err := f.liveAt(ctx, revision)
 	if err == nil && len(live) == 0 {
-		live, err = f.liveAt(ctx, compacted)
+		live, _, err = f.liveAt(ctx, compacted)
 	}
 	if err != nil {
-		return 0, err
+		return 0, 0, err
 	}
 	table := crc32.MakeTable(crc32.Castagnoli)
-	sum := crc32.Checksum([]byte(bucketKey), table)
+	sum = crc32.Checksum([]byte(bucketKey), table)
 	var v mvcc.Version
 	err = f.each(ctx, bucketKey, func(key, value []byte) error {
 		if err := decodeVersion(key, value, &v); err != nil {
@@ -29,13 +29,14 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (uint32, e
 		}
 		return nil
 	})
-	return sum, err
+	return sum, maxRevision, err
 }
 
-// liveAt maps each key that exists at a revision to the revision of its version.
-func (f *File) liveAt(ctx context.Context, revision int64) (map[string]mvcc.Revision, error) {
-	live := map[string]mvcc.Revision{}
-	_, err := f.Versions(ctx, func(v *mvcc.Version) error {
+// liveAt maps each key that exists at a revision to the revision of its version. It also returns the greatest
+// revision in the file.
+func (f *File) liveAt(ctx context.Context, revision int64) (live map[string]mvcc.Revision, maxRevision int64, err error) {
+	live = map[string]mvcc.Revision{}
+	maxRevision, err = f.Versions(ctx, func(v *mvcc.Version) error {
 		switch {
 		case v.Rev.Main > revision:
 		case v.Tombstone:
@@ -45,5 +46,5 @@ func (f *File) liveAt(ctx context.Context, revision int64) (map[string]mvcc.Revi
 		}
 		return nil
 	})
-	return live, err
+	return live, maxRevision, err
 }

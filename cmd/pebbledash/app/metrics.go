@@ -3,7 +3,6 @@ package app
 import (
 	"math"
 	"os"
-	"syscall"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/operators"
 	"github.com/pebbledash/pebbledash/gateway/serving"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
 // newRegistry returns a registry with the metrics of the process.
@@ -27,7 +27,7 @@ func newRegistry() *prometheus.Registry {
 	}, usedFiles)
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "os", Subsystem: "fd", Name: "limit", Help: "The file descriptor limit.",
-	}, fileLimit)
+	}, func() float64 { return float64(entrance.FileLimit()) })
 	return reg
 }
 
@@ -55,14 +55,6 @@ func usedFiles() float64 {
 		return 0
 	}
 	return float64(len(names))
-}
-
-func fileLimit() float64 {
-	var l syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
-		return 0
-	}
-	return float64(l.Cur)
 }
 
 // operatorsConnections returns a gauge of the open connections to the operators' API. s is nil if the API is

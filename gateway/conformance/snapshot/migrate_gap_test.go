@@ -93,9 +93,7 @@ func TestMigrationFromBumpedSource(t *testing.T) {
 func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
 	source := client(t, from[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("a", "2"), clientv3.OpPut("b", "2"))
 	_, err := source.Compact(t.Context(), 4, clientv3.WithCompactPhysical())
@@ -115,9 +113,8 @@ func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 func TestMigrationThroughProxy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
-	from, to, proxy := places(t, 1), places(t, 1), places(t, 1)[0].client
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
+	proxy := places(t, 1)[0].client
 	server.RunProgram(t, exec.CommandContext(t.Context(), b.etcd, "grpc-proxy", "start", "--data-dir="+t.TempDir(),
 		"--endpoints="+from[0].client, "--listen-addr="+strings.TrimPrefix(proxy, "http://")), filepath.Join(t.TempDir(), "proxy.log"))
 	source := client(t, from[0].client, "")
@@ -134,9 +131,7 @@ func TestMigrationThroughProxy(t *testing.T) {
 func TestMigrationNoticesSkippedRevision(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"))
 	dropped := make(chan struct{})
@@ -163,9 +158,7 @@ func TestMigrationNoticesSkippedRevision(t *testing.T) {
 func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	do(t, source, clientv3.OpPut("gone/early", "1"), clientv3.OpPut("a", "1"))
 	mirrorOnce(t, b, from[0].client, to[0].client)

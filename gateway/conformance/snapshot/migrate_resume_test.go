@@ -140,9 +140,7 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
 	source := client(t, from[0].client, "")
 	do(t, source, clientv3.OpPut("a", "1"))
 	held := make(chan struct{})

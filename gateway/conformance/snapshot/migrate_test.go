@@ -73,6 +73,15 @@ func (m *migration) try(args ...string) (string, error) {
 	return string(out), err
 }
 
+// startPair starts a new etcd as the source of a migration, and a new Pebbledash as its destination.
+func startPair(t *testing.T, b binaries) (from, to []place) {
+	t.Helper()
+	from, to = places(t, 1), places(t, 1)
+	startNew(t, b.etcd, from)
+	startNew(t, b.pebbledash, to)
+	return from, to
+}
+
 // startNew starts the members of a new cluster.
 func startNew(t *testing.T, binary string, ps []place) []*server.Server {
 	t.Helper()
@@ -363,9 +372,7 @@ func TestMigrationKeepsLeases(t *testing.T) {
 		t.Skip("starts two members")
 	}
 	b := resolve(t)
-	from, to := places(t, 1), places(t, 1)
-	startNew(t, b.etcd, from)
-	startNew(t, b.pebbledash, to)
+	from, to := startPair(t, b)
 	source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
 	const ttl = 5
 	lease, err := source.Grant(t.Context(), ttl)
