@@ -60,7 +60,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk: p may be Pebble's memory, and a stalled Send reads its message after it has returned.
+		// Copy the chunk: p may be Pebble's memory, and another goroutine may still read the message after a stalled
+		// Send returns.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}

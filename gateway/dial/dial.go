@@ -75,8 +75,8 @@ func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSuppor
 // cannotServe reports whether err concerns only one endpoint, so that another endpoint may succeed.
 func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) }
 
-// first implements First. It calls greet on each new connection. It also returns the endpoints that have
-// refused as learners.
+// first implements First. It calls greet on each new connection. It also returns the endpoints that refused the call
+// because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,

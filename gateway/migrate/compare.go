@@ -41,8 +41,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// A restore with --bump-revision leaves a row without a key in etcd. etcd hashes that row for ever, but no client
-		// can see it, and the destination lacks it.
+		// In etcd, a restore with --bump-revision leaves a row that has no key. etcd hashes that row for ever, but no
+		// client can see it, and the destination lacks it.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}

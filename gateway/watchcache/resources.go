@@ -25,7 +25,8 @@ const (
 	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
 	// belong to no resource.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. A client chooses the path, and no budget counts it.
+	// maxPathBytes limits the length of a cached resource's path. Clients choose the path, and no memory limit includes
+	// its size.
 	maxPathBytes = 1024
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.

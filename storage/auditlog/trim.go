@@ -98,7 +98,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// The clock was far ahead once. Sequence numbers have grown by one since then, and do not show an entry's age.
+		// The clock was once far ahead. Since then each sequence number is the previous one plus 1, so it does not show
+		// the entry's age.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

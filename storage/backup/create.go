@@ -80,7 +80,7 @@ func (c *Creation) generationOf(f File) string {
 func (c *Creation) Close() error { return c.lock.Close() }
 
 // Newest returns the newest backup whose manifest is intact, or nil. In a bucket, it fails if a listed manifest is
-// missing: a frozen Prune may still remove the files of older backups.
+// missing. An older backup is not a safe substitute: a stalled Prune that has lost its lock may still remove its files.
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {

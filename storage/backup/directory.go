@@ -62,7 +62,7 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
 			if dir == backupsName {
-				err = fn(name, 0) // The manifest may still exist, and then Prune must keep its files.
+				err = fn(name, 0) // Stat may miss a manifest that exists. List it, so that Prune keeps the backup's files.
 			}
 		case statErr != nil:
 			err = statErr

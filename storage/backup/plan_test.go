@@ -224,7 +224,7 @@ func TestVerifyCannotCheck(t *testing.T) {
 	}
 }
 
-// Verify does not call a backup damaged because a prune has removed it since the catalog was read.
+// If a prune removes a backup after the catalog was read, Verify does not report that backup as damaged.
 func TestVerifyBesidePrune(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	old, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)

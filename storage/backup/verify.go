@@ -28,7 +28,7 @@ type Verified struct {
 	Reached  int64
 	// Damage describes each problem that was found.
 	Damage []string
-	// Err is set if the check was cut short because the repository could not be read or was pruned, or the scratch
+	// Err is set if the check could not finish: the repository was unreadable, a prune removed the data, or the scratch
 	// directory was full. The backup may be intact.
 	Err error
 }

@@ -158,7 +158,8 @@ func (l *Log) Bootstrap(index, term uint64) error {
 	return nil
 }
 
-// checkAppliedLocked returns an error unless the log continues a state with the given applied index.
+// checkAppliedLocked returns an error if the applied index is before the log's truncation point or after its last
+// entry.
 func (l *Log) checkAppliedLocked(applied uint64) error {
 	if applied < l.truncated || applied > l.last {
 		return fmt.Errorf("group: the data directory is damaged: the last applied entry is %d, but the log starts after entry %d and ends at entry %d",

@@ -127,7 +127,7 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		g, r := k.group, k.run.run // Copy them: after a fatal error, do returns while add may still run.
+		g, r := k.group, k.run.run // Copy them: after a fatal error, a.do may return while a.add is still running.
 		k.err = a.do(func() error { return a.add(g, i, &r) })
 	}
 	if k.err == nil {

@@ -77,7 +77,7 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	// Pebble counts the two memtables against the cache. Leave blocks at least half of the configured size.
+	// Pebble counts the two memtables against the cache. Keep at least half of the configured size for blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()
 	be.state, err = engine.Open(engine.Config{

@@ -125,7 +125,7 @@ func (d *dbCollector) refresh() (any, error) {
 		}
 	}
 	if h := m.history.store; h != nil {
-		s.historyBytes, _ = h.DiskUsage() // The history's own counter of failures reports a broken store.
+		s.historyBytes, _ = h.DiskUsage() // Ignore the error: the history's failure counter already shows a broken store.
 	}
 	d.last.Store(s)
 	return s, nil

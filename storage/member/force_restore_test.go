@@ -119,7 +119,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
 }
 
-// --force-new-cluster must not append to a log that ends before the state, because that would hide the damage.
+// --force-new-cluster must not append to a log that ends before the applied index, because that would hide the damage.
 func TestForceNewClusterWithShortLog(t *testing.T) {
 	force := false
 	c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })

@@ -91,7 +91,7 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. A lagging member might never catch up with a point that is renewed.
+	// Wait without a timeout. A retry would fetch a newer point each time, and a lagging member might never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

@@ -64,7 +64,7 @@ func TestPublishAfterCrash(t *testing.T) {
 
 // A restarted member is not ready until it has the records that were written while it was down, such as the users.
 func TestReadyMemberHasTheRecords(t *testing.T) {
-	var opening atomic.Bool // The disk of a member that was opened meanwhile hangs afterwards.
+	var opening atomic.Bool // If a member is opened while this is true, its disk writes hang once this is false again.
 	released := make(chan struct{})
 	release := sync.OnceFunc(func() { close(released) })
 	defer release()

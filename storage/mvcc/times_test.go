@@ -92,7 +92,7 @@ func TestTimes(t *testing.T) {
 	require.Equal(t, [2]int64{10, 21}, of(100))
 }
 
-// A first timestamp from a clock that was far ahead does not stop ForgetTimes.
+// ForgetTimes works even if the first timestamp is far in the future.
 func TestForgetTimesAfterClockWasAhead(t *testing.T) {
 	store := newScript(t).store
 	timed(t, store, 1, map[int64]int64{2: 1 << 30, 3: 10, 4: 20, 5: 30, 6: 9000}, 2, 6)

@@ -72,7 +72,7 @@ func TestPager(t *testing.T) {
 	require.Equal(t, "+new\n", out.String())
 }
 
-// A broken pipe is harmless only if it is the output's.
+// A broken pipe is harmless only if it comes from writing the output.
 func TestBrokenPipe(t *testing.T) {
 	require.ErrorIs(t, buffered(io.Discard, func(*terminal.Writer) error { return syscall.EPIPE }), syscall.EPIPE)
 

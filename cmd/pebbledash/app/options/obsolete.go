@@ -136,7 +136,7 @@ func (f *obsoleteFlag) effect() string {
 }
 
 // Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins.
-// etcd 3.6 refuses the pair, but release c6eac26 has accepted it.
+// etcd 3.6 refuses both flags together. We accept them, because release c6eac26 did.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -31,8 +31,8 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 
 // forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// The control plane normally assigns these fields. Restore them only if a person had set them. An address that
-	// was assigned has no manager, so for a Service any manager is enough.
+	// The control plane normally assigns these fields. Restore them only if a person had set them. An automatically
+	// assigned address has no field manager. So restore a Service's field if it has any manager.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
