@@ -1,11 +1,13 @@
 package ports
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"strconv"
 	"sync"
+	"syscall"
 )
 
 const (
@@ -34,6 +36,15 @@ type allocator struct {
 func Listen() (net.Listener, error) { return defaultAllocator.listen() }
 
 func (a *allocator) listen() (net.Listener, error) {
+	addr, err := a.free()
+	if err != nil {
+		return nil, err
+	}
+	return net.Listen("tcp", addr)
+}
+
+// free returns the address of the next port that is not in use.
+func (a *allocator) free() (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var err error
@@ -44,12 +55,27 @@ func (a *allocator) listen() (net.Listener, error) {
 		port := a.next
 		a.next++
 		a.remaining--
-		var l net.Listener
-		if l, err = listen(port); err == nil {
-			return l, nil
+		if err = probe(port); err == nil {
+			return address(port), nil
 		}
 	}
-	return nil, fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
+	return "", fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
+}
+
+// probe returns an error if the port is in use. It blocks forks while its socket is open: a child would inherit the
+// socket, and keep the port bound until it executes its program.
+func probe(port int) error {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(
+		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1), // as net.Listen does
+		syscall.Bind(fd, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}),
+		syscall.Close(fd),
+	)
 }
 
 // reserveBlock reserves another block of ports. If no block is free, it uses a random block without reserving it.
@@ -57,7 +83,7 @@ func (a *allocator) reserveBlock() {
 	var start int
 	for range maxTries {
 		start = first + blockSize*rand.IntN((end-first)/blockSize)
-		if l, err := listen(start); err == nil {
+		if l, err := net.Listen("tcp", address(start)); err == nil {
 			a.blocks = append(a.blocks, l)
 			break
 		}
@@ -65,20 +91,16 @@ func (a *allocator) reserveBlock() {
 	a.next, a.remaining = start+1, blockSize-1
 }
 
-func listen(port int) (net.Listener, error) {
-	return net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
-}
+func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
 
 // Free returns n different unused loopback addresses, as host:port.
 func Free(n int) ([]string, error) {
 	addrs := make([]string, n)
 	for i := range addrs {
-		l, err := Listen()
-		if err != nil {
+		var err error
+		if addrs[i], err = defaultAllocator.free(); err != nil {
 			return nil, err
 		}
-		defer l.Close() // Keep all ports open until the end, so that none is chosen twice.
-		addrs[i] = l.Addr().String()
 	}
 	return addrs, nil
 }

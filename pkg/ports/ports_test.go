@@ -1,9 +1,13 @@
 package ports
 
 import (
+	"net"
+	"os/exec"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 )
 
 func TestFree(t *testing.T) {
@@ -36,4 +40,42 @@ func TestPortsAreOfOneProcess(t *testing.T) {
 			seen[at] = who
 		}
 	}
+}
+
+// TestFreeWhileForking listens on free ports while other goroutines start processes. A child holds copies of its
+// parent's sockets until it executes its program, so it must not be forked while a port is being probed.
+func TestFreeWhileForking(t *testing.T) {
+	var started atomic.Int64
+	var children errgroup.Group
+	for range 4 {
+		children.Go(func() error {
+			for started.Add(1) <= 200 {
+				if err := exec.CommandContext(t.Context(), "true").Run(); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	for i := 0; i < 20*blockSize && started.Load() <= 200; i++ {
+		addrs, err := Free(1)
+		require.NoError(t, err)
+		l, err := net.Listen("tcp", addrs[0])
+		require.NoError(t, err)
+		require.NoError(t, l.Close())
+	}
+	require.NoError(t, children.Wait())
+}
+
+func TestBusyPortIsSkipped(t *testing.T) {
+	var a allocator
+	_, err := a.free()
+	require.NoError(t, err)
+	defer a.blocks[0].Close()
+	busy, err := net.Listen("tcp", address(a.next))
+	require.NoError(t, err)
+	defer busy.Close()
+	addr, err := a.free()
+	require.NoError(t, err)
+	require.NotEqual(t, busy.Addr().String(), addr)
 }
