@@ -58,8 +58,12 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 	}
 	// A learner is the last resort. It serves only a few calls, such as a full backup.
 	if cfg.Endpoints = learners; len(learners) > 0 {
-		if conn, _, failed := first(ctx, cfg, ping, onConnect); !isLearner(failed) {
-			return conn, failed
+		conn, _, failed := first(ctx, cfg, ping, onConnect)
+		if failed == nil {
+			return conn, nil
+		}
+		if !isLearner(failed) {
+			return nil, errors.Join(failed, err) // err explains why no voter has served.
 		}
 	}
 	return nil, err

@@ -51,7 +51,8 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 		require.NoError(t, conn.Close())
 	}
 
-	cfg := dial.Config{Endpoints: []string{learner}, DialTimeout: time.Minute}
+	cfg := dial.Config{Endpoints: []string{noQuorum, learner}, DialTimeout: time.Minute}
 	_, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return io.ErrShortWrite })
 	require.ErrorIs(t, err, io.ErrShortWrite, "the learner's refusal to log in must not hide the real error")
+	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader, "the learner's error must not hide the voter's")
 }
