@@ -3,9 +3,7 @@ package connmux
 import (
 	"bytes"
 	"crypto/tls"
-	"errors"
 	"net"
-	"syscall"
 	"time"
 
 	"github.com/pebbledash/pebbledash/pkg/entrance"
@@ -13,9 +11,11 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	net.Conn // The TLS connection that wraps conn.raw, or conn.raw itself.
-	raw      net.Conn
-	slot     *entrance.Slot
+	// Wrapper holds either raw or the TLS connection over it. Without TLS, gateway/transport reads and writes the
+	// socket directly after the preface, through SyscallConn.
+	entrance.Wrapper
+	raw  net.Conn
+	slot *entrance.Slot
 	// tls and tlsOptional are copied from the listener.
 	tls         *tls.Config
 	tlsOptional bool
@@ -68,28 +68,9 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.Conn.SetDeadline(t)
 }
 
-// SyscallConn implements syscall.Conn. It fails on a TLS connection. After the preface, gateway/transport uses
-// SyscallConn to read and write the socket directly.
-func (c *conn) SyscallConn() (syscall.RawConn, error) {
-	sc, ok := c.Conn.(syscall.Conn)
-	if !ok {
-		return nil, errors.ErrUnsupported
-	}
-	return sc.SyscallConn()
-}
-
 // NetConn returns the underlying connection, like tls.Conn.NetConn. gateway/transport uses it to ask the socket how
 // many bytes have reached the client.
 func (c *conn) NetConn() net.Conn { return c.raw }
-
-// CloseWrite closes the sending side.
-func (c *conn) CloseWrite() error {
-	half, ok := c.Conn.(interface{ CloseWrite() error })
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return half.CloseWrite()
-}
 
 func (c *conn) Close() error {
 	c.slot.Release()

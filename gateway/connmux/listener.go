@@ -3,6 +3,8 @@ package connmux
 import (
 	"crypto/tls"
 	"net"
+
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
 // Listener wraps l for the gRPC server. Its connections speak TLS if Config.TLS is set.
@@ -34,7 +36,7 @@ func (l *listener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		if slot, ok := l.mux.limiter.Admit(c); ok {
-			return &conn{Conn: c, raw: c, slot: slot, tlsOptional: l.tlsOptional, tls: l.tls}, nil
+			return &conn{Wrapper: entrance.Wrapper{Conn: c}, raw: c, slot: slot, tlsOptional: l.tlsOptional, tls: l.tls}, nil
 		}
 		_ = c.Close()
 	}

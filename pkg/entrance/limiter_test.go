@@ -52,7 +52,7 @@ func newHouse(t *testing.T, open, pending int) *house {
 func (h *house) enter(from string, sentData bool) (c *caller, g *Slot, ok bool) {
 	h.t.Helper()
 	c = &caller{from: from}
-	watched := &conn{Conn: c}
+	watched := &conn{Wrapper: Wrapper{c}}
 	if sentData {
 		_, err := watched.Read(make([]byte, 1))
 		require.NoError(h.t, err)

@@ -1,10 +1,8 @@
 package entrance
 
 import (
-	"errors"
 	"net"
 	"sync/atomic"
-	"syscall"
 
 	"github.com/pebbledash/pebbledash/pkg/nonblock"
 )
@@ -22,12 +20,14 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{Conn: nonblock.Wrap(c)}, nil
+	return &conn{Wrapper: Wrapper{nonblock.Wrap(c)}}, nil
 }
 
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
-	net.Conn
+	Wrapper
+	// gotData is not set by reads through SyscallConn. It matters only while a connection is pending, and a pending
+	// connection is never read that way.
 	gotData atomic.Bool
 }
 
@@ -38,26 +38,6 @@ func (c *conn) Read(b []byte) (int, error) {
 		c.gotData.Store(true)
 	}
 	return n, err
-}
-
-// SyscallConn implements syscall.Conn. Reads through the returned RawConn do not set c.gotData. That is
-// harmless: gotData matters only while a connection is pending, and a pending connection is never read through
-// its RawConn.
-func (c *conn) SyscallConn() (syscall.RawConn, error) {
-	sc, ok := c.Conn.(syscall.Conn)
-	if !ok {
-		return nil, errors.ErrUnsupported
-	}
-	return sc.SyscallConn()
-}
-
-// CloseWrite shuts down the sending side.
-func (c *conn) CloseWrite() error {
-	half, ok := c.Conn.(interface{ CloseWrite() error })
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return half.CloseWrite()
 }
 
 // underlying returns the underlying connection if c is a TLS connection, and otherwise c.
