@@ -9,7 +9,7 @@ import (
 
 // MustStartTemporary starts an empty member for an Example function, which has no testing.T. It
 // returns the member's client URL, and a function that kills the member and deletes its data.
-func MustStartTemporary() (endpoint string, stop func()) {
+func MustStartTemporary(flags ...string) (endpoint string, stop func()) {
 	must := func(err error) {
 		if err != nil {
 			panic(err)
@@ -21,7 +21,7 @@ func MustStartTemporary() (endpoint string, stop func()) {
 	dir, err := os.MkdirTemp("", "pebbledash-example-")
 	must(err)
 	clean := func() error { return errors.Join(os.RemoveAll(dir), binary.Close()) }
-	s, err := Start(ctx, Config{Binary: binary.Path, DataDir: filepath.Join(dir, "data")})
+	s, err := Start(ctx, Config{Binary: binary.Path, DataDir: filepath.Join(dir, "data"), Args: flags})
 	if err != nil {
 		panic(errors.Join(err, clean()))
 	}

@@ -1,0 +1,27 @@
+package historyclient_test
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+)
+
+func ExampleParseMoment() {
+	now := time.Date(2026, time.December, 1, 15, 0, 0, 0, time.UTC)
+	for _, text := range []string{"10 minutes ago", "14:05", "4711"} {
+		moment, err := historyclient.ParseMoment(text, now)
+		if err != nil {
+			panic(err)
+		}
+		if rev := moment.GetRevision(); rev > 0 {
+			fmt.Println("revision", rev)
+		} else {
+			fmt.Println(time.UnixMilli(moment.GetTime()).UTC().Format(time.DateTime))
+		}
+	}
+	// Output:
+	// 2026-12-01 14:50:00
+	// 2026-12-01 14:05:00
+	// revision 4711
+}
