@@ -3,8 +3,14 @@ package member_test
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -91,7 +97,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	c := newCluster(t, 2, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
 	gone := c.nodes[1]
 	var err error
-	c.eventually(func() bool { // The remaining member may not have caught up with the leader yet.
+	c.eventually(func() bool { // The remaining member might not have caught up with the leader yet.
 		_, err = c.nodes[0].MemberRemove(t.Context(), gone.id())
 		return !errors.Is(err, member.ErrUnhealthy)
 	}, "the member that stays lags")
@@ -111,4 +117,38 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	for _, n := range c.nodes[1:] {
 		require.NoError(t, n.listener.Close())
 	}
+}
+
+// The old members may still run, and be ahead. Their promises name log indexes that the forced member fills with other
+// entries. If it believed such a promise, it would close revisions that it later assigns to new writes.
+func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
+	var force atomic.Pointer[node]
+	c := newCluster(t, 3, func(cfg *member.Config) {
+		steady(cfg)
+		n := force.Load()
+		if n == nil {
+			return
+		}
+		// The removal is complete after a flush. Delay that flush until an old member has tried to connect.
+		cfg.ForceNewCluster = true
+		cfg.FS = engine.WrapFaulty(n.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
+				assert.Eventually(t, func() bool { return n.log.count("refused a connection from a member") > 0 }, patience, time.Millisecond)
+			}
+			return nil
+		}))
+	})
+	leader := c.leader()
+	left := c.nodes[(slices.Index(c.nodes, leader)+1)%3]
+	last := left.put("k", "of three")
+	c.same()
+	left.close()
+	leader.put("k", "lost")
+	leader.put("k", "lost too")
+
+	force.Store(left)
+	c.open(left)
+	require.Equal(t, last, left.Revision(), "the member must not show the revisions of lost writes")
+	require.Positive(t, left.log.count("refused a connection from a member"))
+	require.Equal(t, last+1, left.put("k", "of one"))
 }
