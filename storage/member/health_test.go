@@ -130,6 +130,7 @@ func TestMetricsWhileDiskHangs(t *testing.T) {
 	}))
 	reg := prometheus.NewRegistry()
 	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Registerer = reg })
+	defer m.Close()
 	var blocked sync.WaitGroup
 	defer blocked.Wait()
 	defer close(release)

@@ -474,6 +474,7 @@ func TestRestoreRefuses(t *testing.T) {
 // A restore must not clean up a directory that another restore has filled meanwhile.
 func TestRestoreLosesARace(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
+	defer m.Close()
 	fs, lists := engine.NewMem(), 0
 	cfg := restoreConfig(t, save(t, m), fs, nil)
 	theirs := fs.PathJoin(cfg.Dir, "state", "theirs")

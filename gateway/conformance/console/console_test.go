@@ -154,7 +154,7 @@ func TestConsole(t *testing.T) {
 
 	// A typed date has the UTC offset of its own day. One of these two differs from today's offset.
 	call(b, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Berlin"})
-	b.click("Keys", "configmaps/")
+	b.do(chromedp.Navigate(b.base + "/console/keys")) // Unlike a click, Navigate waits for the deferred script.
 	for typed, want := range map[string]string{"2020-01-15 12:00": "2020-01-15T11:00:00Z", "2020-07-15": "2020-07-14T22:00:00Z"} {
 		require.Equal(t, want, get(b, chromedp.Evaluate[string](
 			`(e => (e.value = `+strconv.Quote(typed)+`, new FormData(e.form).get("at")))(document.querySelector("main [name=at]"))`)))
