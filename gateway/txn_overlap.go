@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction may not change a key twice. It is refused if one execution could run both a put and another
+// A transaction must not change a key twice. It is refused if one execution could run both a put and another
 // put or delete of the same key, at any depth of nesting. The two branches of a nested transaction do not
 // conflict, because only one of them runs. Deletes may overlap, because the second delete finds nothing.
 //

@@ -271,7 +271,7 @@ func TestTxnNested(t *testing.T) {
 	})
 }
 
-// A transaction may not put a key twice, or both put and delete it. The two branches of a
+// A transaction must not put a key twice, or both put and delete it. The two branches of a
 // transaction are checked separately.
 func TestTxnDuplicateKey(t *testing.T) {
 	t.Parallel()

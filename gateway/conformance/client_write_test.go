@@ -49,7 +49,7 @@ func TestPut(t *testing.T) {
 		{"as it is", get("k"), "rev=13 count=1 [k=6@8/13/4/lease7]"},
 		{"both may stay", &pb.PutRequest{Key: b("k"), IgnoreLease: true, IgnoreValue: true}, "rev=14"},
 		{"as they are", get("k"), "rev=14 count=1 [k=6@8/14/5/lease7]"},
-		{"a lease that stays may not be given too", &pb.PutRequest{Key: b("k"), Value: b("6"), IgnoreLease: true, Lease: 8}, "InvalidArgument: etcdserver: lease is provided"},
+		{"a lease that stays must not be given too", &pb.PutRequest{Key: b("k"), Value: b("6"), IgnoreLease: true, Lease: 8}, "InvalidArgument: etcdserver: lease is provided"},
 		{"nor stay where there is no key", &pb.PutRequest{Key: b("none"), Value: b("6"), IgnoreLease: true}, notFound},
 		{"another lease takes over", &pb.PutRequest{Key: b("k"), Value: b("7"), Lease: 8, PrevKv: true}, "rev=15 prev=k=6@8/14/5/lease7"},
 		{"the key has left the one", &pb.LeaseTimeToLiveRequest{ID: 7, Keys: true}, "rev=15 lease=7 granted=1000 alive keys=[]"},

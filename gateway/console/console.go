@@ -210,16 +210,16 @@ func isForeign(r *http.Request) bool {
 	return httpaccess.HasForeignOrigin(r)
 }
 
-// errForbidden means that the caller may not read the keys.
-var errForbidden = errors.New("you may not read these keys")
+// errForbidden means that the caller has no permission to read the keys.
+var errForbidden = errors.New("you have no permission to read these keys")
 
 var (
 	// errNotFound means that a key does not exist.
 	errNotFound = errors.New("there is no such key")
 	// errNotFoundAtMoment means that a key did not exist at the chosen moment.
 	errNotFoundAtMoment = errors.New("the key did not exist at that time")
-	// errNoResource means that a resource has no objects, or that the caller may not read them.
-	errNoResource = errors.New("no such resource is stored, or you may not read it")
+	// errNoResource means that a resource has no objects, or that the caller has no permission to read them.
+	errNoResource = errors.New("no such resource is stored, or you have no permission to read it")
 )
 
 // notFound wraps the error for a missing key. The error page links to that key's history.

@@ -36,7 +36,7 @@ type livePage struct {
 	changes
 	// All is set if the page also shows leases and events.
 	All bool
-	// Denied is set if the caller may not read the scope.
+	// Denied is set if the caller has no permission to read the scope.
 	Denied bool
 }
 

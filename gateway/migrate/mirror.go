@@ -164,7 +164,7 @@ func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func
 		err = fn(ctx, m)
 	}
 	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {
-		return fmt.Errorf("%w; start the destination with the highest --max-request-bytes that the source has ever had", err)
+		return fmt.Errorf("%w; raise --max-request-bytes at the destination to the highest value ever used at the source", err)
 	}
 	if status.Code(err) == codes.FailedPrecondition {
 		// The destination refuses changes once the migration is finished. Check whether that is the cause.

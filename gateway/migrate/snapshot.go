@@ -39,7 +39,7 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("source: %w", err)
 	}
-	// Remove the old snapshot first, because the disk may not have room for two.
+	// Remove the old snapshot first, because the disk might not have room for two.
 	if err := removeSnapshot(m.snapshotPath()); err != nil {
 		return nil, err
 	}

@@ -222,7 +222,7 @@ func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
 }
 
 // send sends e to the client, and returns false if the watch has ended. It skips objects that the client has not
-// selected or may not see.
+// selected or must not see.
 func (w *watcher) send(ctx context.Context, e watch.Event) bool {
 	if o, ok := e.Object.(object); ok {
 		if e.Type != watch.Bookmark && (!selects(w.options, o) || !w.storage.isVisible(ctx, o)) {

@@ -49,7 +49,7 @@ func (r *versionAuthorizer) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check returns an error if q names a resource or object that the requesting user may not read. Otherwise it
+// check returns an error if q names a resource or object that the requesting user must not see. Otherwise it
 // returns a function that reports whether this user may read a given key.
 func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
@@ -80,7 +80,7 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// The function assigned to visible would hide the keys that the user may not read. But the resulting empty list
+	// The function assigned to visible would hide the keys that the user must not see. But the resulting empty list
 	// would be misleading, so return an error.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))

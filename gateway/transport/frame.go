@@ -96,7 +96,7 @@ var (
 	errClosedStream = &connError{codeClosed, "frame on a closed stream"}
 	errPadding      = &connError{codeProtocol, "padding exceeds the frame"}
 	errContinuation = &connError{codeProtocol, "missing or unexpected CONTINUATION frame"}
-	errPush         = &connError{codeProtocol, "a client may not push"}
+	errPush         = &connError{codeProtocol, "a client must not push"}
 	errSetting      = &connError{codeProtocol, "invalid value of a setting"}
 	errDependency   = &connError{codeProtocol, "a stream depends on itself"}
 	errWindow       = &connError{codeFlowControl, "the flow control window exceeds the maximum size"}

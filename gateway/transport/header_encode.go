@@ -234,7 +234,7 @@ func encodeMessage(text string, room int) string {
 			b = append(b, byte(r))
 		}
 		if taken += utf8.RuneLen(r); taken > maxText || len(b) > room {
-			return strings.TrimRight(string(b[:before]), " ") // A field may not end with a space.
+			return strings.TrimRight(string(b[:before]), " ") // A field must not end with a space.
 		}
 	}
 	return string(b)

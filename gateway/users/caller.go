@@ -49,7 +49,7 @@ func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	if err == nil {
 		return by, nil
 	}
-	// This member may not have applied the change that added the user or set the password. Try again with the
+	// This member might not have applied the change that added the user or set the password. Try again with the
 	// latest users.
 	st, failed := a.latest(ctx)
 	if failed != nil || st.Version() == by.State.Version() {

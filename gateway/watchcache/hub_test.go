@@ -118,7 +118,7 @@ func TestStartBeforePublish(t *testing.T) {
 	require.Equal(t, []string{"a@3: 3:a=2"}, r.drain(s))
 }
 
-// A watcher reads from the store only up to the closed revision. Above that revision, some changes may not have
+// A watcher reads from the store only up to the closed revision. Above that revision, some changes might not have
 // been applied yet.
 func TestOpenRevisions(t *testing.T) {
 	r := &rig{t, newFakeStore(), NewHub(Config{})}

@@ -204,7 +204,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: No follower can be scraped, so changes may not be backed up.
+          summary: No follower can be scraped, so changes might not be backed up.
       - alert: PebbledashBackupLags
         expr: min by (job) (pebbledash_backup_lag_seconds{job="pebbledash-backup"}) > 60
         for: 2m

@@ -31,10 +31,10 @@ var allowedImporters = map[string][]string{
 	"k8s.io/component-base":               {"cmd", "gateway/serving", "gateway/conformance"},
 }
 
-// layer maps each top-level folder to its level. A package may not import from a higher level.
+// layer maps each top-level folder to its level. A package must not import from a higher level.
 var layer = map[string]int{"pkg": 0, "storage": 1, "gateway": 2, "cmd": 3, "benchmarks": 4}
 
-// importOrder lists the storage packages from the highest layer to the lowest. A package may not import one that is
+// importOrder lists the storage packages from the highest layer to the lowest. A package must not import one that is
 // listed before it.
 var importOrder = []string{
 	"storage/inspect", "storage/member", "storage/peer", "storage/evaluate/codec", "storage/sequencer", "storage/group",

@@ -23,10 +23,11 @@ var forbiddenPhrases = []struct {
 	{regexp.MustCompile(`^(Who|Whoever|What) [a-z]|[:;] (who|whoever) `), "name the subject"},
 	{regexp.MustCompile(`\b(for|is|are) (who|whoever|what) `), "name the thing or the caller"},
 	{regexp.MustCompile(`\bsays whether\b`), `write "reports whether"`},
+	{regexp.MustCompile(`\bmay not\b`), `write "must not" or "might not"`},
 }
 
 // allowedIdioms matches the exceptions to forbiddenPhrases, such as "which is what etcd does" and "waits for what".
-var allowedIdioms = regexp.MustCompile(`(?i)\b((that|this|which) is|(wait|look|ask)(s|ed|ing)? for) what\b`)
+var allowedIdioms = regexp.MustCompile(`(?i)\b((that|this|which) is|(wait|look|ask)(s|ed|ing)? for) what\b|\bmay or may not\b`)
 
 // shortTitle matches a string such as "What changed": up to four words, without punctuation.
 var shortTitle = regexp.MustCompile(`^(Who|What)( [a-z-]+){1,3} ?$`)
@@ -159,6 +160,8 @@ func TestCheckWords(t *testing.T) {
 		"// Later is Wait for\n// who is told.":                     true,
 		"// body is what has come.":                                 true,
 		"// full says\n// whether it is.":                           true,
+		"// It may not run.":                                        true,
+		"// It may or may not run.":                                 false,
 		"// Why? Who asks waits.":                                   true,
 		`const help = "Who has a certificate is its user."`:         true,
 		`func f() { log.Warn("failed", "err", err) }`:               true,

@@ -158,8 +158,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("more than one backup line (cluster history) covers that time or revision (%s): choose one "+
-		"with --line; see \"pebbledash backup list\"", strings.Join(names, " and "))
+	return nil, fmt.Errorf("the backup lines %s each cover that time or revision: choose one with --line; "+
+		"see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
 // lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.

@@ -43,7 +43,7 @@ type State interface {
 type scope interface {
 	// mayAttach returns an error unless key may be attached to the lease.
 	mayAttach(lease int64, key []byte) error
-	// mayRevoke returns an error if the lease may not be revoked.
+	// mayRevoke returns an error if the lease must not be revoked.
 	// REQUIRES: the lease exists.
 	mayRevoke(lease int64) error
 	// change encodes the effect of a change. Calls are in revision order.

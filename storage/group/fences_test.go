@@ -217,7 +217,7 @@ func TestHold(t *testing.T) {
 	require.Equal(t, "k=2@3 ", contents(t, a.store))
 	require.Equal(t, 1, *held, "told once")
 	require.False(t, waits.Answered())
-	require.EqualValues(t, 2, a.line.Closed(), "the other groups may not have it")
+	require.EqualValues(t, 2, a.line.Closed(), "the other groups might not have it")
 	a.line.SettleMultiGroup()
 	require.EqualValues(t, 3, a.line.Closed())
 

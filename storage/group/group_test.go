@@ -266,8 +266,8 @@ func TestQueueIsBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
 	for _, begun := range []bool{true, false} {
-		// If begun is true, the requests wait in the inbox. Otherwise the loop may not evaluate yet, and they wait in
-		// the loop's queue.
+		// If begun is true, the requests wait in the inbox. Otherwise the epoch has not begun, and they wait in the
+		// loop's queue.
 		release := r.block(t)
 		if !begun {
 			release()
@@ -555,8 +555,8 @@ func TestFailedLogDuringYield(t *testing.T) {
 	}
 }
 
-// A replica outside the group votes for the last voter without comparing logs, unless its log holds a change of the
-// members that it has not applied.
+// Normally a removed replica votes for the only remaining voter without comparing logs. It must not do so while its log
+// holds an unapplied membership change.
 func TestLastVoterWithUnappliedChange(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 2, []uint64{1}, nil)

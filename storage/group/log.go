@@ -39,7 +39,7 @@ type Logs interface {
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the index of the last entry passed to Logs.Write. That entry may not be durable yet. Only the log
+	// written is the index of the last entry passed to Logs.Write. That entry might not be durable yet. Only the log
 	// writer uses this field.
 	written uint64
 	// appended counts the bytes of the entries passed to Logs.Write.

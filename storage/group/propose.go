@@ -144,7 +144,7 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Members learn the commit index from the leader's message that carries this entry. But a new leader may
+			// Members learn the commit index from the leader's message that carries this entry. But a new leader might
 			// not know the commit index until it has committed an entry of its own term. So if the term has changed,
 			// call SpreadCommitIndex again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {

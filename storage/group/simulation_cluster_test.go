@@ -57,7 +57,7 @@ type cluster struct {
 	sent map[int]*call
 	// deposing is the member that will be deposed once it has nothing in flight.
 	deposing *member
-	// deposed is the most recently deposed member. It may not have noticed yet.
+	// deposed is the most recently deposed member. It might not have noticed yet.
 	deposed *member
 	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive in the
 	// middle of a turn, while the member still acts as the sequencer.

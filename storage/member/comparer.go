@@ -69,7 +69,7 @@ const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for overtaken := 0; ; {
-		// Checksums are comparable only if the members have the same compacted revision. This member may not have
+		// Checksums are comparable only if the members have the same compacted revision. This member might not have
 		// applied the latest compaction yet, so try to catch up first.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
 			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)

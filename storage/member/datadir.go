@@ -277,10 +277,10 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 // StateDir returns the directory of the state. It exists once Bind has returned.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
-// HistoryDir returns the directory of the history, which may not exist.
+// HistoryDir returns the directory of the history, which might not exist.
 func (d *DataDir) HistoryDir() string { return d.path(historyName) }
 
-// checkpointsDir returns the directory of checkpoints, which may not exist.
+// checkpointsDir returns the directory of checkpoints, which might not exist.
 func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
 // Close unlocks the directory. The caller must close the databases in the directory first.
@@ -308,8 +308,8 @@ func (d *DataDir) check(want Identity) error {
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q); these flags cannot be changed: use the stored values, or create the directory again "+
-			"with the new values, by \"pebbledash snapshot restore\" or in a new cluster",
+			"%q; flags: %q): use the stored values; to use other values, create a new "+
+			"cluster, such as with \"pebbledash snapshot restore\"",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil

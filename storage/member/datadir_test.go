@@ -163,9 +163,8 @@ func TestDataDirRoutes(t *testing.T) {
 	require.NoError(t, d.Close())
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
-		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"); `+
-		"these flags cannot be changed: use the stored values, "+
-		`or create the directory again with the new values, by "pebbledash snapshot restore" or in a new cluster`)
+		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"): `+
+		`use the stored values; to use other values, create a new cluster, such as with "pebbledash snapshot restore"`)
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that

@@ -200,7 +200,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 		})
 	})
 	if err == nil {
-		// The applier may not have reloaded the member list yet.
+		// The applier might not have reloaded the member list yet.
 		err = rc.withDatabases(ctx, func(context.Context) error { return rc.membership.load() })
 	}
 	rc.unsettled.Store(err != nil)
@@ -367,7 +367,7 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 	return 0, 0, false
 }
 
-// proposeUntil calls propose repeatedly until isDone returns true. One proposal may not be enough: raft drops a
+// proposeUntil calls propose repeatedly until isDone returns true. One proposal might not be enough: raft drops a
 // configuration change while the previous change is not yet applied.
 func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
 	ctx, cancel := rc.withRequestTimeout(ctx)

@@ -104,7 +104,7 @@ func (ms *membership) isRemoved(id uint64) bool {
 	return ms.removed[id]
 }
 
-// isRefused reports whether id is a former member that may not connect.
+// isRefused reports whether id is a former member that must not connect.
 func (ms *membership) isRefused(id uint64) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()

@@ -182,7 +182,7 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 			return it, pending, err
 		}
 		// An ingest has just replaced the rows. It may have brought BulkDeletes whose tombstones are not written yet,
-		// and the pending list read above may not include them. Try again.
+		// and the pending list read above might not include them. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}

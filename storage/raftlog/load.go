@@ -75,7 +75,7 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's directory entry may not be durable yet. Write the record again, and then sync.
+	// The last record and the file's directory entry might not be durable yet. Write the record again, and then sync.
 	// A sync alone is not enough: after a failed sync, the kernel does not try to write the same pages again.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {

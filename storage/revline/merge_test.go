@@ -166,7 +166,7 @@ func (h *history) restore(g int) {
 	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
 }
 
-// promise gives the line a valid promise for a random revision, which may not be applied yet.
+// promise gives the line a valid promise for a random revision, which might not be applied yet.
 func (h *history) promise() {
 	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {

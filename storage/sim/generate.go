@@ -168,7 +168,7 @@ func (g *Generator) value() []byte {
 	return fmt.Appendf(nil, "v%d", g.values)
 }
 
-// lease usually picks an existing lease, and occasionally an ID that may not exist.
+// lease usually picks an existing lease, and occasionally an ID that might not exist.
 func (g *Generator) lease(s State) int64 {
 	if all := s.Leases(); len(all) > 0 && !g.oneIn(20) {
 		return all[g.rng.IntN(len(all))]

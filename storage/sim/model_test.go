@@ -112,7 +112,7 @@ func TestReplay(t *testing.T) {
 		{"a read that overlaps a write may miss it", []*sim.Call{
 			call(0, 1, 4, put("a", ""), at(2)), call(1, 2, 3, get("a", 0), at(1)),
 		}, ""},
-		{"a read after a write may not", []*sim.Call{
+		{"a read after a write must not", []*sim.Call{
 			call(0, 1, 2, put("a", ""), at(2)), call(1, 3, 4, get("a", 0), at(1)),
 		}, "lower revision"},
 		{"nor show its revision without it", []*sim.Call{

@@ -114,7 +114,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			return fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
-			return fmt.Errorf("the members run an older version than this binary; set --endpoints to ask the members directly: %w", err)
+			return fmt.Errorf("the members are too old to answer this query through kube-apiserver; set --endpoints to query them directly: %w", err)
 		}
 		if err != nil {
 			return err

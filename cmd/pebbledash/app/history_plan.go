@@ -125,7 +125,7 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 		})
 	}
 	if isForbidden(err) {
-		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: you may not read the namespace kube-system")
+		fmt.Fprintln(u.cmd.ErrOrStderr(), "warning: cannot check that the kubeconfig and --endpoints point to the same cluster: no permission to read the namespace kube-system")
 		return nil
 	}
 	return err

@@ -67,7 +67,7 @@ type target struct {
 	namespace string
 	// fallback is read instead if this target has no versions.
 	fallback *target
-	// isCustom is set if the resource may not be built in. The name of such a resource must be looked up.
+	// isCustom is set if the resource might not be built in. The name of such a resource must be looked up.
 	isCustom bool
 	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
 	// resource named as plural.group is assumed to have one.

@@ -310,7 +310,7 @@ func (s *session) memberLists() (lists [][]*pb.Member) {
 	return lists
 }
 
-// learnIDs maps IDs to members. It asks all members, because some may not have applied the latest membership
+// learnIDs maps IDs to members. It asks all members, because some might not have applied the latest membership
 // change.
 func (s *session) learnIDs() {
 	s.t.Helper()

@@ -392,7 +392,7 @@ func (c *cluster) awaitJoinConfig(ctx context.Context, m *member, via pb.Cluster
 	return initial, id, err
 }
 
-// readMember retries read until it succeeds or waitTimeout expires. On a busy machine even a running member may not
+// readMember retries read until it succeeds or waitTimeout expires. On a busy machine even a running member might not
 // answer within requestTimeout.
 func readMember[R any](ctx context.Context, c *cluster, m *member, read func(context.Context, *member) (R, error)) (R, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)

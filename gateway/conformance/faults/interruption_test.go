@@ -18,7 +18,7 @@ type interruption struct {
 	begin, end func(context.Context, *session, *member) error
 }
 
-// briefDuration is the length of a brief interruption, which the other members may not notice.
+// briefDuration is the length of a brief interruption, which the other members might not notice.
 const briefDuration = 300 * time.Millisecond
 
 // interruptions lists the failures that the test can inject during a rare operation (see stage).

@@ -125,7 +125,7 @@ func (p *pod) passes(ctx context.Context, probe *corev1.Probe) bool {
 func (p *pod) terminate() {
 	s := p.set
 	if err := p.srv.Signal(syscall.SIGTERM); err != nil {
-		s.t.Error(err) // Not Fatal, because this may not be the test's goroutine.
+		s.t.Error(err) // Not Fatal, because this might not be the test's goroutine.
 	}
 	select {
 	case <-p.srv.Exited():

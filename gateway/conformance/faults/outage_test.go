@@ -293,7 +293,7 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader running, because it knows of the last membership change. Other members may not know of that
+		// Keep the leader running, because it knows of the last membership change. Other members might not know of that
 		// change yet, and so may be unable to elect a new leader.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&

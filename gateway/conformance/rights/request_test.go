@@ -91,7 +91,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		}
 	}
 	if method.Name() == "Snapshot" {
-		return "passes", "" // Return no body: a snapshot's first message may not have the stored values yet.
+		return "passes", "" // Return no body: a snapshot's first message might not have the stored values yet.
 	}
 	return "passes", body
 }

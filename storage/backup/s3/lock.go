@@ -45,7 +45,7 @@ type lock struct {
 	lost    bool
 }
 
-// noLock is the lock that readers get. It writes nothing, because their credentials may not allow writes.
+// noLock is the lock that readers get. It writes nothing, because their credentials might not allow writes.
 type noLock struct{}
 
 func (noLock) Err() error   { return nil }

@@ -57,7 +57,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 		"Number of applied entries after which a group's state is written to disk and its log truncated (0 for the default).")
 	fs.Uint64Var(&o.CatchUpEntries, "snapshot-catchup-entries", o.CatchUpEntries,
 		"Number of raft log entries to keep for slow members when a log is truncated (0 for the default). A member "+
-			"that falls further behind, or more than 256 MiB, gets a snapshot.")
+			"gets a snapshot if it lags by more entries, or by more than 256 MiB.")
 	fs.Int64Var(&o.QuotaBytes, "quota-backend-bytes", o.QuotaBytes,
 		"Maximum total size of all versions of all keys, before compression. When the store reaches this size, the "+
 			"member raises the NOSPACE alarm and refuses puts. 0 means the default of 2 GiB. A negative value means "+
