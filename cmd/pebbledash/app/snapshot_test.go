@@ -176,3 +176,12 @@ func TestSnapshotInUse(t *testing.T) {
 	_, _, stderr := runMain(t, nil, "snapshot", "status", path)
 	require.Contains(t, stderr, "another process has locked")
 }
+
+func TestRestoreWithoutTemporaryDirectory(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("TMPDIR", dir+"/missing")
+	code, _, stderr := runMain(t, nil, "snapshot", "restore",
+		"../../../storage/member/testdata/etcd/etcd-v3.6.16.db.gz", "--data-dir="+dir+"/data")
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, stderr, "set TMPDIR")
+}
