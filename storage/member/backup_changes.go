@@ -182,7 +182,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	moments, err := bk.moments(max(after+1, compacted), to)
+	moments, err := bk.moments(after+1, to) // Versions below the compacted revision may still be current.
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -333,4 +334,39 @@ func TestMarks(t *testing.T) {
 	require.ErrorIs(t, other.CheckMark(t.Context(), mark), member.ErrDiverged, "another time")
 	require.NoError(t, one.CheckMark(t.Context(), mark))
 	require.NoError(t, errors.Join(one.Close(), other.Close(), m.Close()))
+}
+
+// TestRestoreKeepsTimes checks that a version from an incremental backup has its original time, also if it is outside
+// core and older than the last compaction.
+func TestRestoreKeepsTimes(t *testing.T) {
+	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+	require.NoError(t, err)
+	fs, now := engine.NewMem(), new(jumpingClock)
+	m, r := start(t, engine.NewMem(), routes, func(cfg *member.Config) { cfg.Clock = now }), repositoryOn(t, fs)
+	defer m.Close()
+	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, patience, time.Millisecond)
+	put := func(name string) int64 {
+		now.ahead.Add(int64(time.Hour))
+		return do(t, m, &evaluate.Put{Key: []byte("/registry/pods/a/" + name)}).Revision
+	}
+	put("in-the-full-backup")
+	backUp(t, m, fs)
+	put("before-the-compaction")
+	do(t, m, &evaluate.Compact{Revision: put("at-the-compaction")})
+	put("after-the-compaction")
+	addIncrement(t, m, r)
+	plan, err := planAt(t, r, 0)
+	require.NoError(t, err)
+	again := fromPlan(t, r, plan, 0)
+	defer again.Close()
+
+	times := func(m *member.Member) map[string]time.Time {
+		all := map[string]time.Time{}
+		require.NoError(t, m.Versions(t.Context(), &member.VersionsRequest{Key: []byte{0}, End: []byte{0}},
+			func(*member.VersionsHead) error { return nil },
+			func(v *member.PastVersion) error { all[string(v.Key)] = v.Time; return nil }))
+		return all
+	}
+	require.Len(t, times(m), 4)
+	require.Equal(t, times(m), times(again))
 }

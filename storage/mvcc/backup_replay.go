@@ -36,9 +36,16 @@ func (r *Replay) Version(v *Version) error {
 	return nil
 }
 
-// Moment records when a revision was made.
+// Moment records when a revision was made. It does so in every group, because a version's time is looked up in the
+// version's own group, and m does not name the group.
 func (r *Replay) Moment(m Moment) error {
-	return r.rows.set(CoreGroup.timeKey(nil, m.Revision), binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli())))
+	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
+	for _, g := range r.rows.groups {
+		if err := r.rows.set(g.timeKey(nil, m.Revision), row); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Retain deletes all versions except those whose revisions are returned by nextKept. Successive calls of
