@@ -120,7 +120,7 @@ func first(
 func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
-		scheme, address = "", endpoint
+		scheme, address = "", strings.ReplaceAll(endpoint, "%", "%25") // gRPC expects an IPv6 zone as in a URL.
 	}
 	creds := insecure.NewCredentials()
 	switch {

@@ -56,3 +56,14 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrShortWrite, "the learner's refusal to log in must not hide the real error")
 	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader, "the learner's error must not hide the voter's")
 }
+
+func TestEndpointWithZone(t *testing.T) {
+	_, port, err := net.SplitHostPort(refusing(t, rpctypes.ErrGRPCAuthNotEnabled))
+	require.NoError(t, err)
+	for _, endpoint := range []string{"http://[::ffff:127.0.0.1%25lo]:" + port, "[::ffff:127.0.0.1%lo]:" + port} {
+		cfg := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
+		conn, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return nil })
+		require.NoError(t, err, endpoint)
+		require.NoError(t, conn.Close())
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -367,6 +368,7 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
 		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
 	}
+	host, _, _ = strings.Cut(host, "%") // A certificate names no IPv6 zone.
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(host) == nil {
 		return nil
 	}

@@ -467,3 +467,9 @@ func TestDial(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "dial", shown.Leaf.Subject.CommonName)
 }
+
+func TestAddressWithZone(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // No name may be looked up.
+	require.NoError(t, checkAddress(ctx, &x509.Certificate{IPAddresses: []net.IP{net.IPv6loopback}}, "[::1%lo]:1"))
+}

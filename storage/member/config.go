@@ -178,5 +178,11 @@ func (c *Config) electionTimeout() time.Duration {
 }
 
 func (c *Config) dialConfig() peer.DialConfig {
-	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr}
+	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, AskTimeout: c.dialTimeout()}
+}
+
+// dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout, which
+// operators raise for slow networks.
+func (c *Config) dialTimeout() time.Duration {
+	return time.Second + max(c.electionTimeout(), time.Second)
 }

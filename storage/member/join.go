@@ -78,7 +78,7 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout bounds one round of requests to the members of a cluster.
+// joinTimeout bounds one round of requests to the members of a cluster. A long election timeout extends it.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
@@ -200,7 +200,7 @@ func countURLs(members []Info) int {
 // askFirst returns the first answer from any of urls. It prefers an answer that lists one of selfURLs, the caller's
 // peer URLs.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
+	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
 	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))
 	answers := make(chan joinResponse, len(urls))

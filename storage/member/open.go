@@ -280,7 +280,8 @@ func (m *Member) openPeers() error {
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Tolerate a silent member for as long as a raft follower may wait for its leader, which is two election
 		// timeouts.
-		MaxSilence: 2 * m.cfg.electionTimeout(),
+		MaxSilence:  2 * m.cfg.electionTimeout(),
+		DialTimeout: m.cfg.dialTimeout(),
 	})
 	return nil
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,7 +16,7 @@ import (
 // Ask makes an anonymous call: the receiving Handler sees 0 as the sender. Ask tries the URLs in order until a member
 // accepts the call. It returns the same errors as Transport.Call.
 func Ask(ctx context.Context, urls []string, origin DialConfig, method byte, payload []byte) ([]byte, error) {
-	d := dialer{origin: origin, timeout: defaultDialTimeout, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
+	d := dialer{origin: origin, timeout: cmp.Or(origin.AskTimeout, defaultDialTimeout), clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}

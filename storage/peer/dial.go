@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -48,6 +49,8 @@ type DialConfig struct {
 	TLS func() *tls.Config
 	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
 	Addr netip.Addr
+	// AskTimeout limits the time in which Ask connects to one URL. The default is 2 s.
+	AskTimeout time.Duration
 }
 
 // dialer opens links.
@@ -114,7 +117,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	case secure && d.origin.TLS != nil:
 		config = d.origin.TLS()
 		if config.ServerName == "" {
-			config.ServerName = u.Hostname()
+			config.ServerName, _, _ = strings.Cut(u.Hostname(), "%") // without an IPv6 zone
 		}
 		config.NextProtos = []string{"h2"}
 	case secure:
@@ -153,7 +156,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		}
 		return t, nil
 	}
-	l.cc, err = grpc.NewClient("passthrough:///"+cmp.Or(u.Host, "localhost"),
+	l.cc, err = grpc.NewClient("passthrough:///"+strings.ReplaceAll(cmp.Or(u.Host, "localhost"), "%", "%25"),
 		// TLS is set up in the dialer above, because gRPC's TLS credentials would require the server to support ALPN.
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(connect),
