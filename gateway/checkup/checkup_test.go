@@ -36,6 +36,10 @@ type fake struct {
 	rows              map[string][]byte
 }
 
+func (f *fake) Groups() []member.GroupStatus {
+	return []member.GroupStatus{{Name: "events", Bytes: f.bytes}}
+}
+
 type cluster [3]*fake
 
 func (f *fake) Status() member.Status      { return member.Status{MemberID: f.id, Leader: f.leader} }
@@ -126,6 +130,10 @@ func TestFindings(t *testing.T) {
 		{
 			func(c *cluster) { c[2].left, c[0].bytes = 10<<20, 80 },
 			"bad [m3] The disk is nearly full: 10 MiB of 100 GiB are left.\nwarn [] 80% of the quota is used.",
+		},
+		{
+			func(c *cluster) { c[0].bytes, c[0].cfg.GroupQuotaBytes = 8, map[string]int64{"events": 10} },
+			"warn [] 80% of the quota of group events is used.",
 		},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
 		{func(c *cluster) { c[1].sync(fewOutliers) }, ""},

@@ -103,7 +103,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 			newest = max(newest, one.Report.Revision)
 		}
 	}
-	c.Findings = slices.Concat(m.alarms(c), m.quota(), c.backups(m.cfg.Clock.Now()))
+	c.Findings = slices.Concat(m.alarms(c), m.quotas(), c.backups(m.cfg.Clock.Now()))
 	for i := range c.Members {
 		one := &c.Members[i]
 		if one.ID == self {
@@ -187,18 +187,21 @@ func (c *Cluster) add(m *Member) {
 	}
 }
 
-func (m *Monitor) quota() []Finding {
-	if m.cfg.QuotaBytes <= 0 {
-		return nil
+// quotas warns of each quota that is nearly used up.
+func (m *Monitor) quotas() (all []Finding) {
+	check := func(used, quota int64, name, owner, flag string) {
+		if quota > 0 && used*100/quota >= fullPercent {
+			all = append(all, Finding{
+				Level: Warn, What: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name),
+				Advice: "At 100% the " + owner + " accepts no new data. Check what fills it, or raise " + flag + ".",
+			})
+		}
 	}
-	used := min(100, m.cfg.Source.Bytes()*100/m.cfg.QuotaBytes)
-	if used < fullPercent {
-		return nil
+	check(m.cfg.Source.Bytes(), m.cfg.QuotaBytes, "the quota", "store", "--quota-backend-bytes")
+	for _, g := range m.cfg.Source.Groups() {
+		check(g.Bytes, m.cfg.GroupQuotaBytes[g.Name], "the quota of group "+g.Name, "group", "--group-quota-backend-bytes")
 	}
-	return []Finding{{
-		Level: Warn, What: fmt.Sprintf("%d%% of the quota is used.", used),
-		Advice: "At 100% the store accepts no new data. Check what fills it, or raise --quota-backend-bytes.",
-	}}
+	return all
 }
 
 func (m *Monitor) alarms(c *Cluster) (all []Finding) {

@@ -34,6 +34,7 @@ type Source interface {
 	IsConnected(id uint64) bool
 	Closed() int64
 	Bytes() int64
+	Groups() []member.GroupStatus
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	Alive(key []byte) error
 	ReadIndex(ctx context.Context) (int64, error)
@@ -49,10 +50,12 @@ type Config struct {
 	Space func() (left, total uint64, err error)
 	// QuotaBytes is the quota for Source.Bytes. Zero or less means no quota.
 	QuotaBytes int64
-	Version    string
-	Gatherer   prometheus.Gatherer
-	Logger     *slog.Logger
-	Clock      clock.Clock
+	// GroupQuotaBytes holds the quotas of individual groups, by group name. It may be nil.
+	GroupQuotaBytes map[string]int64
+	Version         string
+	Gatherer        prometheus.Gatherer
+	Logger          *slog.Logger
+	Clock           clock.Clock
 }
 
 // Monitor tracks the health of one member.

@@ -19,8 +19,8 @@ func (j *memberServer) startCheckup(version string) {
 			left, total, _, err = engine.SpaceLeft(engine.OSFS(), env.Config.DataDir)
 			return left, total, err
 		},
-		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), Version: version,
-		Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
+		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
+		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
 	j.checkup.Store(m)
 	j.background.Go(func() { m.Run(j.lifetime) })
