@@ -69,8 +69,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the peak number of memtables, each of size --memtable-mib. The state database has up to two. If
-	// the raft log is still stored in Pebble (the older format), its database has up to four more.
+	// memTables is the number of memtables in the budget, each of size --memtable-mib. The state database usually has
+	// two; further ones displace blocks from the cache. If the raft log is still stored in Pebble (the older format),
+	// its database has up to four more.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
