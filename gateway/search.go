@@ -37,13 +37,7 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 // Find searches on behalf of a caller that is already authenticated. It covers only the keys that the caller
 // may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
-	if s.cfg.Search == nil {
-		return nil, unimplemented("search is not enabled on this server")
-	}
-	if s.isSuspect() {
-		return nil, rpctypes.ErrGRPCCorrupt
-	}
-	found, err := s.cfg.Search(ctx, r, by.Visible)
+	found, err := s.Search(ctx, r, by.Visible)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -51,4 +45,15 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 		return nil, rpctypes.ErrGRPCPermissionDenied // The first users or roles were added after the request began.
 	}
 	return found, nil
+}
+
+// Search is Config.Search, but fails if this member's data may be corrupt.
+func (s *Server) Search(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
+	if s.cfg.Search == nil {
+		return nil, unimplemented("search is not enabled on this server")
+	}
+	if s.isSuspect() {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
+	return s.cfg.Search(ctx, r, visible)
 }

@@ -119,6 +119,10 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	if err := q.setResource(name[:first]); err != nil {
 		return nil, missing
 	}
+	// setResource takes the "v2" of the group v2.example.com for an API version. These names contain no version.
+	if exact, err := objects.PathOfStored(name[:first]); err == nil && strings.Contains(exact, "/") {
+		q.path = exact
+	}
 	list, err := s.read(ctx, &q)
 	if errors.Is(err, mvcc.ErrFutureRevision) {
 		return nil, missing
@@ -159,6 +163,8 @@ func asStatus(err error) error {
 		return &apierrors.StatusError{ErrStatus: known.Status()} // k8s.io/apiserver does not unwrap errors.
 	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
 		return apierrors.NewBadRequest(err.Error())
+	case errors.Is(err, rpctypes.ErrGRPCCorrupt):
+		return apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")
 	default:
 		return apierrors.NewInternalError(err)
 	}
@@ -322,7 +328,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	done, err := s.acquireSlot(ctx)
 	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
-		return nil, apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")
+		return nil, asStatus(err)
 	}
 	if err != nil {
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)

@@ -110,7 +110,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	for first := true; first || options.Continue != ""; first = false {
 		var list v1alpha1.ObjectVersionList
 		err := k.client.Get().NamespaceIfScoped(t.kubeNamespace, t.kubeNamespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
-		if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !strings.Contains(err.Error(), "CORRUPT") {
+		if isUnreachableThroughKube(err) {
 			return fmt.Errorf("kube-apiserver cannot reach the operators' API; install it from manifests/operators, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
@@ -185,4 +185,10 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 		Key: []byte(k.prefix.Join(path + "/" + v.ObjectName)), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
 		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0, Authors: v1alpha1.ToProto(v.Authors),
 	}, nil
+}
+
+// isUnreachableThroughKube reports whether err means that kube-apiserver cannot reach the operators' API. A member with
+// a CORRUPT alarm answers with the same status, 503.
+func isUnreachableThroughKube(err error) bool {
+	return apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !strings.Contains(err.Error(), "CORRUPT")
 }

@@ -146,7 +146,7 @@ func (j *memberServer) openOperators(prefix route.Prefix) (err error) {
 	env, c := j.env, j.env.Config
 	j.operators, err = operators.New(operators.Config{
 		Source: j.member, AcquireHistorySlot: j.gateway.AcquireHistorySlot, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
-		Search: j.search.Find, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
+		Search: j.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
 		Authors: j.audit.authors,
 	})
 	if err != nil {

@@ -119,7 +119,9 @@ func TestObjectVersionsOfCorruptMember(t *testing.T) {
 	_, err = pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(),
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: got.Header.MemberId, Alarm: pb.AlarmType_CORRUPT})
 	require.NoError(t, err)
-	code, body = ask(t, http.DefaultClient, versions, nil)
-	require.Equal(t, http.StatusServiceUnavailable, code, body)
-	require.Contains(t, body, "CORRUPT")
+	for _, query := range []string{"", "?fieldSelector=search%3Dwidget"} {
+		code, body = ask(t, http.DefaultClient, versions+query, nil)
+		require.Equal(t, http.StatusServiceUnavailable, code, body)
+		require.Contains(t, body, "CORRUPT")
+	}
 }
