@@ -86,6 +86,34 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
+// warnIfGroupLagged warns if --force-new-cluster has left a group without changes that core has. The sequencer
+// completes only the last multi-group change. The member serves anyway, because it may be the only copy of the data.
+// REQUIRES: an epoch is beginning, and no request has been evaluated in it.
+func (m *Member) warnIfGroupLagged() error {
+	if !m.cfg.ForceNewCluster {
+		return nil
+	}
+	lagged := m.compactions.decided.Load() > m.backend.line.Present()
+	for _, r := range m.backend.replicas[1:] {
+		err := r.store.AttachedLeases(func(id int64) error {
+			if lagged || m.leases.Joined(id, r.id) {
+				return nil
+			}
+			keys, err := r.store.AttachedKeys(m.stopCtx, id, 1)
+			lagged = len(keys) > 0
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if lagged {
+		m.cfg.Logger.Warn("this member's raft groups were at different points in time, so some keys might never expire " +
+			"and compactions might fail; to repair this, save a snapshot and restore it")
+	}
+	return nil
+}
+
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: an unfinished restore left its raft " +
 	"groups at different points in time; use the flag on another member, or restore a snapshot (pebbledash snapshot " +
 	"restore)")

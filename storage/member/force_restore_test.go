@@ -49,12 +49,73 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 	})
 }
 
-// testForceAmidRestore calls before while the third member is down, and after once that member has restored pods.
 func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
+	t.Helper()
+	lags := halfRestored(t, "core", "pods", func(*cluster) {}, before, after)
+	err := lags.open()
+	if err == nil {
+		select {
+		case err = <-lags.failed:
+		case <-lags.Ready():
+		}
+		_ = lags.Close() // It returns the same error.
+	}
+	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
+}
+
+const groupLagged = "this member's raft groups were at different points in time, so some keys might never expire and " +
+	"compactions might fail; to repair this, save a snapshot and restore it"
+
+// If core is ahead of another group, the member serves and warns. Restoring its snapshot repairs the damage.
+func TestForceNewClusterWithCoreAhead(t *testing.T) {
+	const key = "/registry/pods/leased"
+	put := func(c *cluster, key string, lease int64) {
+		c.nodes[0].do(&evaluate.LeaseGrant{ID: lease, TTL: 600})
+		c.nodes[0].do(&evaluate.Put{Key: []byte(key), Value: []byte("v"), Lease: lease})
+	}
+	for name, miss := range map[string]func(*cluster){
+		"a revocation": func(c *cluster) {
+			c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
+			put(c, "/registry/pods/other", 8) // This becomes the last multi-group change.
+		},
+		"a compacted revision": func(c *cluster) {
+			c.nodes[0].do(&evaluate.Compact{Revision: c.nodes[0].put("/registry/pods/other", "v")})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := halfRestored(t, "pods", "core", func(c *cluster) { put(c, key, 7) }, func(*cluster) {}, func(c *cluster) {
+				miss(c)
+				want := c.leader().Groups()[0].Applied
+				c.eventually(func() bool { return c.nodes[2].Groups()[0].Applied >= want }, "core lags")
+			})
+			n.c.open(n)
+			defer n.close()
+			require.Equal(t, "v", n.get(key))
+			require.Equal(t, 1, n.log.count(groupLagged))
+
+			fs := engine.NewMem()
+			_, err := member.Restore(t.Context(), restoreConfig(t, save(t, n.Member), fs, n.c.routes))
+			require.NoError(t, err)
+			m := start(t, fs, n.c.routes)
+			defer m.Close()
+			do(t, m, &evaluate.Compact{Revision: m.Revision()})
+			_, _ = m.Do(t.Context(), &evaluate.LeaseRevoke{ID: 7}, member.TableVersion{}) // It may have expired already.
+			require.NotContains(t, strings.Join(allKeys(t, m), "\n"), key)
+		})
+	}
+}
+
+// halfRestored returns the stopped survivor of three members, configured with --force-new-cluster. It has restored the
+// group named ahead from a raft snapshot, but not the group named held.
+//
+// It calls setup while all members run, before while the survivor is down, and after once the survivor has restored the
+// group ahead.
+func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*cluster)) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
-	force, holdsCore := "", false
+	heldGroup, _ := routes.Lookup(held)
+	force, holds := "", false
 	release := make(chan struct{})
 	registries := map[string]*prometheus.Registry{}
 	c := &cluster{t: t, routes: routes, configure: func(cfg *member.Config) {
@@ -62,9 +123,9 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 		cfg.ForceNewCluster = cfg.Name == force
 		registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Registerer = registries[cfg.Name]
-		if holdsCore && cfg.Name == "c" {
+		if holds && cfg.Name == "c" {
 			cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-				if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, "ingest-1-") {
+				if op.Kind == errorfs.OpFileWrite && strings.Contains(op.Path, fmt.Sprintf("ingest-%d-", heldGroup.ID)) {
 					<-release
 				}
 				return nil
@@ -77,6 +138,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 	lags := c.nodes[2]
 	lags.fs = engine.NewCrashableMem()
 	c.open(c.nodes...)
+	setup(c)
 	c.same()
 	first := map[string]float64{}
 	for _, group := range []string{"core", "pods"} {
@@ -95,28 +157,21 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 			}, "the log is not truncated")
 		}
 	}
-	holdsCore = true
+	holds = true
 	require.NoError(t, lags.open())
 	restored := func(group string) float64 {
 		return metricOf(t, registries["c"], "pebbledash_group_snapshots_restored_total", group)
 	}
-	c.eventually(func() bool { return restored("pods") >= 1 }, "pods are not restored")
+	c.eventually(func() bool { return restored(ahead) >= 1 }, "the group is not restored")
 	after(c)
-	require.Zero(t, restored("core"))
+	require.Zero(t, restored(held))
 	crashed := lags.fs.CrashClone(engine.CrashCloneCfg{})
 	close(release)
 	for _, n := range c.nodes {
 		n.close()
 	}
-	lags.fs, force, holdsCore = crashed, "c", false
-	if err = lags.open(); err == nil {
-		select {
-		case err = <-lags.failed:
-		case <-lags.Ready():
-		}
-		_ = lags.Close() // It returns the same error.
-	}
-	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
+	lags.fs, force, holds = crashed, "c", false
+	return lags
 }
 
 // --force-new-cluster must not append to a log that ends before the applied index, because that would hide the damage.

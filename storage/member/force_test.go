@@ -140,7 +140,10 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	})
 	leader := c.leader()
 	left := c.nodes[(slices.Index(c.nodes, leader)+1)%3]
+	left.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
+	left.do(&evaluate.Put{Key: []byte("/registry/pods/leased"), Lease: 7})
 	last := left.put("k", "of three")
+	left.do(&evaluate.Compact{Revision: last})
 	c.same()
 	left.close()
 	leader.put("k", "lost")
@@ -151,4 +154,5 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	require.Equal(t, last, left.Revision(), "the member must not show the revisions of lost writes")
 	require.Positive(t, left.log.count("refused a connection from a member"))
 	require.Equal(t, last+1, left.put("k", "of one"))
+	require.Zero(t, left.log.count(groupLagged))
 }

@@ -89,7 +89,11 @@ func (o observer) Configured() {
 
 // onEpochBegin is called when this member has become the sequencer.
 func (m *Member) onEpochBegin(uint64) {
-	if err := m.backend.checkNotHalfRestored(); err != nil {
+	err := m.backend.checkNotHalfRestored()
+	if err == nil {
+		err = m.warnIfGroupLagged()
+	}
+	if err != nil {
 		m.fail(err)
 		return
 	}

@@ -243,7 +243,7 @@ func (ad *adopter) core() error {
 // leases performs step 3 of Adopt for the keys of a group.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
-	return s.attachedLeases(func(id int64) error {
+	return s.AttachedLeases(func(id int64) error {
 		there, err := hasLease(ad.db, id)
 		if err != nil {
 			return err
@@ -278,9 +278,9 @@ func hasLease(db *engine.DB, id int64) (bool, error) {
 	return true, closer.Close()
 }
 
-// attachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no
+// AttachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no
 // longer exists. Its cost grows with the number of leases, not of keys.
-func (s *Store) attachedLeases(fn func(id int64) error) error {
+func (s *Store) AttachedLeases(fn func(id int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
