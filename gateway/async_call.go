@@ -76,7 +76,7 @@ func (c *asyncCall) prepare() (ok bool) {
 }
 
 // decode sets c.req, and reports whether the call can be asynchronous. Only two kinds of calls can be: writes,
-// and single-key reads that this member can answer alone.
+// and single-key reads.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:
@@ -93,7 +93,7 @@ func (c *asyncCall) decode() bool {
 	default:
 		r := new(pb.RangeRequest)
 		c.req = r
-		return c.server.store.CanReadLocally() && decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
+		return decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
 	}
 }
 

@@ -41,6 +41,10 @@ func (s *Server) newBatch() callBatch {
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {
+		if call.Method() == pb.KV_Range_FullMethodName && !s.store.CanReadLocally() {
+			call.Serve() // The read must wait for other members.
+			continue
+		}
 		c := s.newAsyncCall(call, now)
 		if !c.prepare() {
 			call.Serve()
