@@ -77,7 +77,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			k.err = errNoTimes
+			// The group has not been written since times began, such as after a restore. Its versions are older than
+			// the current slot, so a read will find them there.
+			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
 		if from == rev {
@@ -147,6 +149,16 @@ func (k *keeper) EndRound(to int64) {
 }
 
 var errNoTimes = errors.New("history: no revision times were recorded, because a member ran an older version")
+
+// checkHasTimes returns errNoTimes unless some group has recorded a time.
+func (a *Store) checkHasTimes() error {
+	for _, s := range a.stores {
+		if first, err := s.Moments(0, 1); err != nil || len(first) > 0 {
+			return err
+		}
+	}
+	return errNoTimes
+}
 
 var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
 

@@ -13,11 +13,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // versions calls Member.Versions, and returns the head and the formatted versions.
@@ -377,4 +379,29 @@ func TestTimeBeforeTheTimestamps(t *testing.T) {
 	}
 	c.eventually(func() bool { return !isComplete(5) }, "the answer for a forgotten time is called complete")
 	require.True(t, isComplete(30))
+}
+
+// A restored snapshot has no times. A group that has not been written since must not shorten the history of the others.
+func TestHistoryWithQuietRestoredGroup(t *testing.T) {
+	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
+	require.NoError(t, err)
+	source, fs := start(t, engine.NewMem(), routes), engine.NewMem()
+	defer source.Close()
+	put := func(m *member.Member, key string) int64 { return do(t, m, &evaluate.Put{Key: []byte(key)}).Revision }
+	put(source, "/registry/pods/a/quiet")
+	put(source, "/registry/pods/a/quiet")
+	_, err = member.Restore(t.Context(), restoreConfig(t, save(t, source), fs, routes))
+	require.NoError(t, err)
+
+	m := start(t, fs, routes, withHistory)
+	defer m.Close()
+	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, patience, time.Millisecond)
+	first, last := put(m, "/registry/secrets/a/busy"), put(m, "/registry/secrets/a/busy")
+	do(t, m, &evaluate.Compact{Revision: last})
+	require.NoError(t, m.CompactWait(t.Context(), last))
+	var revisions []int64
+	require.NoError(t, m.Versions(t.Context(), &member.VersionsRequest{Key: []byte{0}, End: []byte{0}},
+		func(h *member.VersionsHead) error { require.LessOrEqual(t, h.Since, first); return nil },
+		func(v *member.PastVersion) error { revisions = append(revisions, v.Rev.Main); return nil }))
+	require.Equal(t, []int64{2, 3, first, last}, revisions)
 }
