@@ -12,7 +12,8 @@ import (
 
 // amnesiaGuard keeps a founding member with an unused log out of raft until enough peers confirm that it has never
 // served. A member that has lost its data has forgotten its votes and the writes that it acknowledged, so it could
-// help to elect a leader that lacks them.
+// help to elect a leader that lacks them. A peer with different routes does not count, because the two members would
+// store the same key in different groups.
 //
 // checkNew and checkRestored ask the same question earlier, but they let the member start if nobody answers.
 type amnesiaGuard struct {
@@ -22,6 +23,8 @@ type amnesiaGuard struct {
 
 	// unconfirmed is set while raft messages must be dropped.
 	unconfirmed atomic.Bool
+	// warnedOf holds the IDs of the peers whose different routes have been logged.
+	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
 	// confirmedBy holds the peers that have no record of this member having served.
@@ -61,9 +64,18 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		return err
 	}
 	self, _ := find(answer.Members, g.id.MemberID)
+	mismatch := sameRoutes(g.cfg, answer)
 	switch {
 	case len(answer.Members) == 0:
 		return fmt.Errorf("member %s is still joining, and does not know the members", FormatID(other))
+	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
+		g.fail(mismatch)
+	case mismatch != nil:
+		// Either member may have the wrong flags. Keep asking until one side has formed a cluster.
+		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
+			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
+		}
+		return mismatch
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
