@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -62,6 +63,12 @@ func TestCorrupt(t *testing.T) {
 		require.NoError(t, err)
 		_, err = stream.Recv()
 		requireRefusal(t, want, err)
+		if want != nil {
+			changes, err := backuppb.NewBackupClient(cc).Changes(t.Context(), &backuppb.ChangesRequest{})
+			require.NoError(t, err)
+			_, err = changes.Recv()
+			requireRefusal(t, errSuspectSource, err)
+		}
 	}
 	requireReads(nil)
 	for _, id := range []uint64{fakeMember, 0} {

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -19,6 +21,9 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if err != nil {
 		return err
 	}
+	if s.isSuspect() {
+		return errSuspectSource
+	}
 	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}
 	if r.CheckOnly {
 		return toGRPC(s.store.CheckMark(ctx, after))
@@ -32,10 +37,10 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 
 // source returns a Head that identifies this member as the source of the changes.
 func (s *backupServer) source() *backuppb.Head {
-	status := s.store.Status()
-	head := &backuppb.Head{ClusterId: status.ClusterID, MemberId: status.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}
+	self := s.store.Status()
+	head := &backuppb.Head{ClusterId: self.ClusterID, MemberId: self.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}
 	for _, m := range s.store.Members() {
-		if m.ID == status.MemberID {
+		if m.ID == self.MemberID {
 			head.Member = m.Name
 		}
 	}
@@ -68,3 +73,6 @@ func (c changesSender) Write(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+// errSuspectSource has the code Unavailable, so that a follower turns to another member.
+var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

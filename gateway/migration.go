@@ -12,6 +12,7 @@ import (
 	"maps"
 	"slices"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -301,6 +302,9 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 		if err == nil {
 			err = m.checkSource(clusterID)
 		}
+		if err == nil && s.IsCorrupt() {
+			err = rpctypes.ErrGRPCCorrupt
+		}
 		if err == nil && op.Check() != nil {
 			err = status.Error(codes.InvalidArgument, op.Check().Error())
 		}
@@ -375,6 +379,9 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		}
 		if err == nil && revision != r.Revision {
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: cannot finish the migration: the destination is at revision %d, but the request expects revision %d", revision, r.Revision)
+		}
+		if err == nil && s.IsCorrupt() {
+			err = rpctypes.ErrGRPCCorrupt
 		}
 		if why := s.quota.lowSpaceWarning(); err == nil && why != "" {
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)

@@ -4,13 +4,16 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
@@ -70,4 +73,25 @@ func TestMigrationFromItself(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
 	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: fakeCluster}})
 	require.ErrorContains(t, err, "this cluster itself")
+}
+
+// A CORRUPT alarm stops a migration's writes and its finish, like other writes. The migration can still be aborted.
+func TestMigrationDuringCorruptAlarm(t *testing.T) {
+	m := openMember(t, engine.NewMem(), nil)
+	s, addr := serve(t, Config{}, m)
+	client := migrationpb.NewMigrationClient(dial(t, addr))
+	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	require.NoError(t, err)
+	s.alarms.raise(within(t), alarm.Alarm{Kind: alarm.Corrupt, Member: 99})
+	s.RecordsChanged(alarm.Table)
+
+	stream, err := client.Mirror(within(t))
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&migrationpb.MirrorRequest{ClusterId: 1, After: 1, Grants: []*migrationpb.Lease{{Id: 7, Ttl: 60}}}))
+	_, err = stream.Recv()
+	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
+	_, err = client.Finish(within(t), &migrationpb.FinishRequest{ClusterId: 1, Revision: 1})
+	requireRefusal(t, rpctypes.ErrGRPCCorrupt, err)
+	_, err = client.Abort(within(t), &migrationpb.AbortRequest{})
+	require.NoError(t, err)
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -226,4 +227,20 @@ func (lk *leaseKeeper) demote() {
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {
 		(*cancel)()
 	}
+}
+
+// maybePauseLeases pauses or resumes the expiry of leases. They must not expire during a migration, because clients
+// renew them at the source cluster. Nor must they expire during a CORRUPT alarm, which forbids all writes.
+func (m *Member) maybePauseLeases() error {
+	_, rows, err := m.records.read(alarm.Table)
+	if err != nil {
+		return err
+	}
+	paused := m.mirroring.Load()
+	for row := range rows {
+		a, ok := alarm.Parse(row)
+		paused = paused || ok && a.Kind == alarm.Corrupt
+	}
+	m.leases.Pause(paused, m.cfg.electionTimeout())
+	return nil
 }

@@ -24,10 +24,7 @@ func (m *Member) loadMirroring() error {
 	}
 	_, on := rows[MirrorOn]
 	m.mirroring.Store(on)
-	// During mirroring, clients renew their leases at the source cluster and not here. So pause the expiry, and give
-	// the leases extra time when mirroring ends.
-	m.leases.Pause(on, m.cfg.electionTimeout())
-	return nil
+	return m.maybePauseLeases()
 }
 
 // mirrorBase returns the revision at which the source of a migration was compacted, or 0. The migration has copied

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -63,6 +64,12 @@ func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.invalidate(tables)
 	if slices.Contains(tables, MirrorTable) {
 		if err := m.loadMirroring(); err != nil {
+			m.fail(err)
+			return
+		}
+	}
+	if slices.Contains(tables, alarm.Table) {
+		if err := m.maybePauseLeases(); err != nil {
 			m.fail(err)
 			return
 		}

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -144,4 +146,29 @@ func TestRecordsAreReadOnce(t *testing.T) {
 	for _, rows := range results {
 		require.Same(t, &results[0]["0"][0], &rows["0"][0])
 	}
+}
+
+// A CORRUPT alarm forbids all writes, so no lease may expire until it is disarmed. A restart must not change that.
+func TestLeasesOutlastCorruptAlarm(t *testing.T) {
+	fs, now := engine.NewMem(), new(jumpingClock)
+	withClock := func(cfg *member.Config) { cfg.Clock = now }
+	m := start(t, fs, nil, withClock)
+	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 600})
+	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
+	version, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
+	require.NoError(t, err)
+	outlastsAnHour := func() bool {
+		now.ahead.Add(int64(time.Hour))
+		info, err := m.LeaseTimeToLive(t.Context(), 7, false)
+		return err == nil && info.TTL > 0
+	}
+	require.True(t, outlastsAnHour())
+	require.NoError(t, m.Close())
+	m = start(t, fs, nil, withClock)
+	defer m.Close()
+	require.True(t, outlastsAnHour())
+
+	_, err = m.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
+	require.NoError(t, err)
+	require.False(t, outlastsAnHour())
 }

@@ -57,7 +57,7 @@ backup, the next backup is a full backup.`
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: the cluster had active alarms when the backup was taken: %s\n", strings.Join(m.Alarms, ", "))
 		}
 		if m.Unconfirmed {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, or could not reach a quorum")
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the backup may lack the newest writes: the member is a learner, has a CORRUPT alarm, or could not reach a quorum")
 		}
 		if format == formatJSON {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(reportOf(m))
