@@ -153,3 +153,6 @@ func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 	}
 	return m.Term(), err
 }
+
+// Admit returns an error if the member refuses connections from the given member.
+func (m *Member) Admit(from uint64) error { return handler{m}.Admit(from) }

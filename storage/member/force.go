@@ -60,6 +60,17 @@ func (be *backend) forceNewCluster() error {
 	return nil
 }
 
+// mayBeOfOldCluster reports whether a peer may belong to the cluster that --force-new-cluster has left. The logs of
+// that cluster differ from this member's, so its raft messages and promises must not be accepted.
+func (m *Member) mayBeOfOldCluster(id uint64) bool {
+	if !m.readiness.wasSequencer.Load() {
+		return true // The old members might not be removed yet.
+	}
+	// The old cluster may have added members while this member was down. An anonymous caller has the ID 0.
+	_, isMember := find(m.Members(), id)
+	return id != 0 && !isMember && !m.membership.isRemoved(id)
+}
+
 // checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member with only part of a change,
 // or compacted above its own revision. Such a member must not serve.
 //

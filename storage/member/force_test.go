@@ -155,4 +155,5 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	require.Positive(t, left.log.count("refused a connection from a member"))
 	require.Equal(t, last+1, left.put("k", "of one"))
 	require.Zero(t, left.log.count(groupLagged))
+	require.Error(t, left.Admit(0xabc), "the old cluster may have added members that this member has never heard of")
 }

@@ -123,10 +123,8 @@ func (h handler) Admit(from uint64) error {
 	if h.m.membership.isRefused(from) {
 		return toRemote(ErrRemoved)
 	}
-	// --force-new-cluster makes this member's logs differ from those of the old members, so their messages and
-	// promises do not apply to it. Once it has been the sequencer, it refuses them as removed.
-	if h.m.cfg.ForceNewCluster && !h.m.readiness.wasSequencer.Load() {
-		return toRemote(errors.New("member: this member is starting with --force-new-cluster"))
+	if h.m.cfg.ForceNewCluster && h.m.mayBeOfOldCluster(from) {
+		return toRemote(errors.New("member: this member has left its old cluster with --force-new-cluster"))
 	}
 	return nil
 }
