@@ -56,6 +56,8 @@ type Call struct {
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the type uploads.
 	hasUploadTurn bool
+	// uploadBytes is the announced length of a request that needs an upload turn.
+	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
 	// ending is set once the call has its status. The status and the trailer are sent when the queue is empty.

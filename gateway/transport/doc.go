@@ -99,8 +99,8 @@
 //     TestHTTP.
 //  5. LongMessage.Wait waits as in 4, but a unary call is reset after the long timeout in any case.
 //     TestSendersAreWoken.
-//  6. A large upload waits for one of 64 turns. When an upload ends, or delivers less than 16 KiB in two ticks,
-//     endTurnLocked gives its turn to another upload. TestStalledUploads.
+//  6. A large upload waits for a turn: at most 64 run at a time, with at most 96 MiB. When an upload ends, or
+//     delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload. TestStalledUploads.
 //  7. A unary call waits for the rest of its message. DATA completes the message, and a second message fails
 //     the call. If the client never sends, the call is reset after the long timeout. If incomplete messages
 //     hold more than 64 MiB, the short timeout applies instead. TestStalledUploadsGiveMemoryBack,

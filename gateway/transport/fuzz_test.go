@@ -47,6 +47,7 @@ func FuzzConnection(f *testing.F) {
 		require.Zero(t, c.unfinished)
 		require.Zero(t, c.orphans)
 		require.Zero(t, c.large.active)
+		require.Zero(t, c.large.bytes)
 		require.Zero(t, c.large.waiting.Len())
 		require.Zero(t, c.line.Len())
 		c.mu.Unlock()

@@ -116,11 +116,19 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.neededWindow += need - s.recvWindow
 		s.recvWindow = need
 	}
-	// To get a wider flow-control window, the call needs an upload turn, and there are only maxUploads turns. If no
-	// turn is free, the call does not queue for one until it has used half of its current window.
-	if s.neededWindow > 0 &&
-		(s.hasUploadTurn || c.large.active < maxUploads || s.recvWindow-s.neededWindow <= streamWindow/2) {
-		c.large.requestTurnLocked(c, s)
+	if s.neededWindow == 0 {
+		return true
+	}
+	if !s.hasUploadTurn {
+		s.uploadBytes = int32(length)
+	}
+	// To get a wider flow-control window, the call needs an upload turn. If no turn is free, the call does not queue
+	// for one until it has used half of its current window.
+	switch u := &c.large; {
+	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
+		u.grantLocked(c, s)
+	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
+		s.uploadElem = u.waiting.PushBack(s)
 	}
 	return true
 }
@@ -170,25 +178,25 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. A request that is larger than a
-// stream's window needs a turn to upload. At most maxUploads calls have a turn at a time; the others wait.
+// uploads limits the memory that a connection spends on large requests. A request that is larger than a stream's window
+// needs a turn to upload. The calls with a turn are limited by maxUploads and maxUploadBytes; the others wait in order.
 type uploads struct {
-	// active counts the calls that have a turn.
-	active  int
-	waiting list.List // of *Call
+	// active counts the calls that have a turn. bytes is the sum of their uploadBytes.
+	active, bytes int
+	waiting       list.List // of *Call
 }
 
-// requestTurnLocked gives s an upload turn and the window for the rest of its request. If no turn is free, it queues s.
-func (u *uploads) requestTurnLocked(c *conn, s *Call) {
+// hasRoom reports whether s could have a turn beside the active uploads.
+func (u *uploads) hasRoom(s *Call) bool {
+	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
+}
+
+// grantLocked gives s an upload turn, unless it has one, and the window for the rest of its request.
+func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
-		if u.active >= maxUploads {
-			if s.uploadElem == nil {
-				s.uploadElem = u.waiting.PushBack(s)
-			}
-			return
-		}
-		u.active++
 		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
+		u.active++
+		u.bytes += int(s.uploadBytes)
 	}
 	c.grantLocked(s.id, s.neededWindow)
 	s.neededWindow = 0
@@ -202,16 +210,20 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked passes the upload turn of s, if any, to the next waiting call. The window of s does not shrink.
+// endTurnLocked ends the upload turn of s, if any, and gives turns to the waiting calls that now have room. The window
+// of s does not shrink.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
-	if !s.hasUploadTurn {
-		return
+	if s.hasUploadTurn {
+		s.hasUploadTurn = false
+		u.active--
+		u.bytes -= int(s.uploadBytes)
 	}
-	s.hasUploadTurn = false
-	u.active--
-	for u.active < maxUploads && u.waiting.Len() > 0 {
-		s := u.waiting.Front().Value.(*Call)
-		u.leaveLocked(s)
-		u.requestTurnLocked(c, s)
+	for u.waiting.Len() > 0 {
+		next := u.waiting.Front().Value.(*Call)
+		if !u.hasRoom(next) {
+			return
+		}
+		u.leaveLocked(next)
+		u.grantLocked(c, next)
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 )
 
 // TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
@@ -118,4 +120,20 @@ func TestLongStreamMessage(t *testing.T) {
 	}
 	require.Len(t, in.current, 64<<20)
 	require.Less(t, now().Sub(began), 10*time.Second)
+}
+
+// TestLargeUploadsTakeTurns sends more large requests at once than fit into a connection's memory for incomplete
+// messages. They must wait, not fail.
+func TestLargeUploadsTakeTurns(t *testing.T) {
+	const size = maxIncompleteBytes / 4
+	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10})
+	c, request := dial(t, address), make([]byte, size)
+	var calls errgroup.Group
+	for range 8 {
+		calls.Go(func() error {
+			_, err := call(t.Context(), c, request, grpc.MaxCallRecvMsgSize(2*size))
+			return err
+		})
+	}
+	require.NoError(t, calls.Wait())
 }
