@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -38,9 +39,6 @@ type Config struct {
 
 // The keepalive settings are those of etcd's clients. They detect a server that has vanished.
 const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
-
-// maxMessage limits the size of a received message.
-const maxMessage = 16 << 20
 
 // First tries the endpoints in order, and returns the first connection for which onConnect succeeds.
 //
@@ -120,7 +118,7 @@ func first(
 func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	scheme, address, ok := strings.Cut(endpoint, "://")
 	if !ok {
-		scheme, address = "", strings.ReplaceAll(endpoint, "%", "%25") // gRPC expects an IPv6 zone as in a URL.
+		scheme, address = "", endpoint
 	}
 	creds := insecure.NewCredentials()
 	switch {
@@ -137,7 +135,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	}
 	return grpc.NewClient(target, grpc.WithTransportCredentials(creds),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessage)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32))) // as in etcd's client
 }
 
 // logIn logs in and returns a context with the user's token. It waits up to DialTimeout for the

@@ -12,6 +12,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
@@ -57,13 +58,22 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader, "the learner's error must not hide the voter's")
 }
 
-func TestEndpointWithZone(t *testing.T) {
-	_, port, err := net.SplitHostPort(refusing(t, rpctypes.ErrGRPCAuthNotEnabled))
+// A response may be as large as a value, which --max-request-bytes can raise far above gRPC's default limit.
+func TestLargeResponse(t *testing.T) {
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	for _, endpoint := range []string{"http://[::ffff:127.0.0.1%25lo]:" + port, "[::ffff:127.0.0.1%lo]:" + port} {
-		cfg := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
-		conn, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return nil })
-		require.NoError(t, err, endpoint)
-		require.NoError(t, conn.Close())
-	}
+	s := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		if method, _ := grpc.MethodFromServerStream(stream); strings.Contains(method, ".Auth/") {
+			return rpctypes.ErrGRPCAuthNotEnabled
+		}
+		return stream.SendMsg(wrapperspb.Bytes(make([]byte, 20<<20)))
+	}))
+	go func() { _ = s.Serve(l) }()
+	defer s.Stop()
+	cfg := dial.Config{Endpoints: []string{l.Addr().String()}, DialTimeout: time.Minute}
+	conn, err := dial.First(t.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		return conn.Invoke(ctx, "/test.Large/Get", new(emptypb.Empty), new(wrapperspb.BytesValue))
+	})
+	require.NoError(t, err)
+	require.NoError(t, conn.Close())
 }
