@@ -116,12 +116,11 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
 	q.from.Revision = rev - 1 // Also read the previous version, to compute the changes.
-	if err := q.setResource(name[:first]); err != nil {
-		return nil, missing
-	}
-	// setResource takes the "v2" of the group v2.example.com for an API version. These names contain no version.
+	// Prefer the exact name, because setResource takes the "v2" of the group v2.example.com for an API version.
 	if exact, err := objects.PathOfStored(name[:first]); err == nil && strings.Contains(exact, "/") {
 		q.path = exact
+	} else if err := q.setResource(name[:first]); err != nil {
+		return nil, missing
 	}
 	list, err := s.read(ctx, &q)
 	if errors.Is(err, mvcc.ErrFutureRevision) {

@@ -200,8 +200,8 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 // A version can be read by the name that a list reports, even if its group begins like an API version.
 func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
 	c, api := start(t)
-	put(t, c, "/registry/v2.example.com/gadgets/one/g", settings("one", "g", "red"))
-	const name = "gadgets.v2.example.com:g:2"
+	put(t, c, "/registry/v2.io/gadgets/one/g", settings("one", "g", "red"))
+	const name = "gadgets.v2.io:g:2"
 	require.Contains(t, kubectl(t, api, "get", "ov", "-n", "one"), name)
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", name, "-o", "jsonpath={.change}"))
 }
