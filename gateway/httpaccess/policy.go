@@ -36,7 +36,10 @@ type Policy struct {
 
 // New returns a Policy. It logs invalid origins.
 func New(cfg Config) *Policy {
-	p := &Policy{hosts: cfg.Hosts, log: cfg.Logger, clock: cfg.Clock}
+	p := &Policy{log: cfg.Logger, clock: cfg.Clock}
+	for _, h := range cfg.Hosts {
+		p.hosts = append(p.hosts, strings.Trim(h, "[]"))
+	}
 	for _, o := range cfg.Origins {
 		p.origins = append(p.origins, withoutPort(o))
 	}
@@ -129,11 +132,11 @@ func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
 	http.Error(w, "pebbledash: requests from this origin are not allowed; to allow them, add the origin to --cors", http.StatusForbidden)
 }
 
-// hostname returns the host of a request, without the port.
+// hostname returns the host of a request, without the port or the brackets of an IPv6 address.
 func hostname(r *http.Request) string {
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {
-		return r.Host
+		return strings.Trim(r.Host, "[]")
 	}
 	return host
 }

@@ -16,9 +16,11 @@ func newPolicy(origins, hosts []string) *Policy {
 }
 
 func TestCheckHost(t *testing.T) {
-	p := newPolicy(nil, []string{"member.test"})
+	p := newPolicy(nil, []string{"member.test", "2001:db8::1", "[2001:db8::2]"})
 	for url, want := range map[string]bool{
 		"http://member.test/": true, "http://member.test:2379/": true, "http://other.test/": false, "https://other.test/": true,
+		"http://[2001:db8::1]/": true, "http://[2001:db8::1]:2379/": true, "http://[2001:db8::2]/": true, "http://[2001:db8::2]:2379/": true,
+		"http://[2001:db8::3]/": false,
 	} {
 		w := httptest.NewRecorder()
 		require.Equal(t, want, p.CheckHost(w, httptest.NewRequest(http.MethodGet, url, nil)), url)

@@ -368,8 +368,8 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
 		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
 	}
-	host, _, _ = strings.Cut(host, "%") // A certificate names no IPv6 zone.
-	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(host) == nil {
+	ip, _, _ := strings.Cut(host, "%") // A certificate names no IPv6 zone.
+	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
 	// Check whether the address resolves to a name in the certificate. Failing that, check whether a name in

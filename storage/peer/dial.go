@@ -53,6 +53,13 @@ type DialConfig struct {
 	AskTimeout time.Duration
 }
 
+// canReach reports whether Addr is set and can be the source of a connection to host. It cannot if host is an address
+// of the other IP version.
+func (c DialConfig) canReach(host string) bool {
+	to, err := netip.ParseAddr(host)
+	return c.Addr.IsValid() && (err != nil || to.Unmap().Is4() == c.Addr.Unmap().Is4())
+}
+
 // dialer opens links.
 type dialer struct {
 	origin  DialConfig
@@ -135,7 +142,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			return nil, errClosed
 		}
 		var nd net.Dialer
-		if network == "tcp" && d.origin.Addr.IsValid() {
+		if network == "tcp" && d.origin.canReach(u.Hostname()) {
 			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.origin.Addr, 0))
 		}
 		c, err := nd.DialContext(ctx, network, address)

@@ -2,11 +2,14 @@ package peer
 
 import (
 	"crypto/tls"
+	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
+	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
 // The zone of an IPv6 address must not break gRPC's target, and is not part of the name in a certificate.
@@ -17,4 +20,12 @@ func TestURLWithZone(t *testing.T) {
 	require.NoError(t, err)
 	l.close()
 	require.Equal(t, "::1", config.ServerName)
+}
+
+// A source address must not keep a member from dialling a URL of the other IP version.
+func TestSourceOfOtherIPVersion(t *testing.T) {
+	closed, err := ports.Free(1)
+	require.NoError(t, err)
+	_, err = Ask(t.Context(), []string{"http://" + closed[0]}, DialConfig{Addr: netip.IPv6Loopback(), AskTimeout: time.Minute}, 0, nil)
+	require.ErrorContains(t, err, "connection refused")
 }

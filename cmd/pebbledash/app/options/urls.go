@@ -90,8 +90,14 @@ func Address(u url.URL) (network, address string) {
 func SameAddress(u, other url.URL) bool {
 	network, address := Address(u)
 	otherNetwork, otherAddress := Address(other)
-	return network == otherNetwork && address == otherAddress && (network == "unix" || u.Port() != "0")
+	if network == "unix" || otherNetwork == "unix" {
+		return network == otherNetwork && address == otherAddress
+	}
+	// Go listens on both IP versions for either wildcard.
+	return u.Port() != "0" && (address == otherAddress || u.Port() == other.Port() && isWildcard(u) && isWildcard(other))
 }
+
+func isWildcard(u url.URL) bool { return net.ParseIP(u.Hostname()).IsUnspecified() }
 
 // Secure reports whether u asks for TLS.
 func Secure(u url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
