@@ -72,7 +72,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 			"frequent. In a container, the default is at most 1/8 of the memory limit.")
 	fs.IntVar(&o.MemTableMiB, "memtable-mib", o.MemTableMiB,
 		"Size of a memtable, in MiB. A memtable buffers changes before they are written to tables on disk. Usually two "+
-			"memtables are in memory, and a restart replays up to twice this size from the log. In a container, the "+
+			"memtables are in memory, and a restart replays their contents from the log. In a container, the "+
 			"default is at most 1/64 of the memory limit.")
 }
 
