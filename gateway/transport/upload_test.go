@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // TestUploadsGivenUp checks that nothing leaks when calls are cancelled while they wait for their turn to upload a
@@ -126,7 +128,7 @@ func TestLongStreamMessage(t *testing.T) {
 // messages. They must wait, not fail.
 func TestLargeUploadsTakeTurns(t *testing.T) {
 	const size = maxIncompleteBytes / 4
-	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10})
+	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10, Clock: clock.NewManual(now())}) // No upload stalls.
 	c, request := dial(t, address), make([]byte, size)
 	var calls errgroup.Group
 	for range 8 {

@@ -162,7 +162,11 @@ func TestStalledUploads(t *testing.T) {
 func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := blankRequest(askWrite, 1, 2*mib-14)
-	for range maxUploads {
+	for i := range maxUploads {
+		if i == maxUploadBytes/(2*mib) {
+			p.settle()
+			p.pass(uploadStallTicks) // The earlier uploads lose their turns, but keep their memory.
+		}
 		p.upload(m[:len(m)-1])
 	}
 	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxIncompleteBytes })
