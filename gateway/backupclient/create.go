@@ -2,11 +2,15 @@ package backupclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/prototext"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
@@ -53,6 +57,10 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	}
 	cfg.AllowNoQuorum = c.onBegin == nil // See isFatal.
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
+	if errors.Is(err, errSuspect) && c.onBegin == nil {
+		c.acceptsSuspect = true // No other member can serve, and damaged data is better than none.
+		conn, err = dial.First(ctx, cfg, c.beginInTime)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -74,6 +82,8 @@ type creator struct {
 	cancel context.CancelFunc
 	// tip is the newest mark in the previous backup's line (see backup.Line), or zero.
 	tip backup.Mark
+	// acceptsSuspect allows a full backup of a member that a CORRUPT alarm names.
+	acceptsSuspect bool
 
 	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
@@ -89,7 +99,7 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
-	if !c.Full && c.to.CanExtend() {
+	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
 		if err == nil || c.isFatal(err) {
 			return err
@@ -137,6 +147,19 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 		ClusterID: member.FormatID(head.ClusterId), MemberID: member.FormatID(head.MemberId), Member: head.Member, Version: head.Version,
 		Revision: head.Revision, Compacted: head.Compacted, Routes: head.Routes, Alarms: head.Alarms,
 	}
+}
+
+// errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
+var errSuspect = status.Error(codes.Unavailable, "a CORRUPT alarm names the member")
+
+// isOfSuspect reports whether a backup comes from a member that a CORRUPT alarm named at the time. An alarm for member
+// 0 names all members.
+func isOfSuspect(m *backup.Manifest) bool {
+	return slices.ContainsFunc(m.Alarms, func(text string) bool {
+		var a pb.AlarmMember
+		return prototext.Unmarshal([]byte(text), &a) == nil && a.Alarm == pb.AlarmType_CORRUPT &&
+			(a.MemberID == 0 || member.FormatID(a.MemberID) == m.MemberID)
+	})
 }
 
 // chooseLine returns the name of the backup.Line for a new full backup. If the member confirms that the

@@ -32,6 +32,9 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errors.New("the server's first message does not describe a backup")
 	}
 	m := manifestOf(head)
+	if isOfSuspect(m) && !c.acceptsSuspect {
+		return errSuspect
+	}
 	// Release c6eac26 sends no mark, and does not report a missing quorum.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {

@@ -1,0 +1,44 @@
+package backups
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+)
+
+// "backup create" uses a member that a CORRUPT alarm names only if no other is listed, and never extends its backup.
+func TestBackupDuringCorruptAlarm(t *testing.T) {
+	t.Parallel()
+	members, err := server.StartCluster(t.Context(), server.Config{Binary: program(t), DataDir: filepath.Join(t.TempDir(), "data")}, 2)
+	require.NoError(t, err)
+	for _, m := range members {
+		t.Cleanup(func() { _ = m.Kill() })
+	}
+	c := connect(t, clientv3.Config{}, members[0])
+	put, err := c.Put(t.Context(), "k", "v")
+	require.NoError(t, err)
+	_, err = pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(),
+		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: put.Header.MemberId, Alarm: pb.AlarmType_CORRUPT})
+	require.NoError(t, err)
+
+	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
+	create := func(endpoints string) string {
+		out, err := r.Command(t.Context(), "create", "-w", "json", "--endpoints="+endpoints).Output()
+		require.NoError(t, err)
+		var report struct{ Member, Kind string }
+		require.NoError(t, json.Unmarshal(out, &report))
+		return report.Member + " " + report.Kind
+	}
+	suspect := members[0].Endpoint()
+	both := suspect + "," + members[1].Endpoint()
+	require.Equal(t, "m2 full", create(both))
+	require.Equal(t, "m2 incremental", create(both))
+	require.Equal(t, "m1 full", create(suspect))
+	require.Equal(t, "m2 full", create(both))
+}
