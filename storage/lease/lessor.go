@@ -227,7 +227,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	if le.primary {
+	// Pausing must not promote: a revocation in flight still applies, so its lease must not become renewable.
+	if le.primary && !on {
 		le.promoteLocked(extension)
 	}
 }

@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -37,4 +38,19 @@ func TestPause(t *testing.T) {
 	le.Pause(false, 2*time.Second) // A second call changes nothing.
 	clk.Advance(time.Second)
 	require.Equal(t, []int64{1}, le.Expired(10))
+}
+
+// A lease whose revocation is in flight stays unrenewable after Pause.
+func TestPauseDuringRevocation(t *testing.T) {
+	clk := clock.NewManual(time.Unix(0, 0))
+	le := New(Config{Clock: clk})
+	le.Promote(0)
+	le.Granted(1, 10)
+	clk.Advance(time.Minute)
+	require.Equal(t, []int64{1}, le.Expired(1))
+	le.Pause(true, 0)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _, err := le.Renew(ctx, 1)
+	require.ErrorIs(t, err, context.Canceled, "the renewal must wait for the revocation")
 }

@@ -40,6 +40,9 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
+	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients cannot renew their
+	// leases as soon as the member is ready.
+	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
 	// PeerListeners accept the connections of other members. Without them the member runs alone.

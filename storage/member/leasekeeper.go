@@ -229,14 +229,24 @@ func (lk *leaseKeeper) demote() {
 	}
 }
 
+// ReleaseLeases ends Config.HoldLeases.
+func (m *Member) ReleaseLeases(ctx context.Context) error {
+	m.leases.pauseMu.Lock()
+	m.leases.released = true
+	m.leases.pauseMu.Unlock()
+	return m.withDatabases(ctx, func(context.Context) error { return m.maybePauseLeases() })
+}
+
 // maybePauseLeases pauses or resumes the expiry of leases. They must not expire during a migration, because clients
 // renew them at the source cluster. Nor must they expire during a CORRUPT alarm, which forbids all writes.
 func (m *Member) maybePauseLeases() error {
+	m.leases.pauseMu.Lock()
+	defer m.leases.pauseMu.Unlock()
 	_, rows, err := m.records.read(alarm.Table)
 	if err != nil {
 		return err
 	}
-	paused := m.mirroring.Load()
+	paused := m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
 	for row := range rows {
 		a, ok := alarm.Parse(row)
 		paused = paused || ok && a.Kind == alarm.Corrupt

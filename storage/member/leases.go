@@ -18,6 +18,10 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
+	pauseMu sync.Mutex // guards released, and serializes maybePauseLeases; the locks of records and Lessor follow it
+	// released is set once Config.HoldLeases has ended.
+	released bool
+
 	mu     sync.RWMutex // guards joined; no lock is taken after it
 	joined map[int64][]mvcc.GroupID
 }

@@ -157,18 +157,31 @@ func TestLeasesOutlastCorruptAlarm(t *testing.T) {
 	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
 	version, err := m.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
 	require.NoError(t, err)
-	outlastsAnHour := func() bool {
-		now.ahead.Add(int64(time.Hour))
-		info, err := m.LeaseTimeToLive(t.Context(), 7, false)
-		return err == nil && info.TTL > 0
-	}
-	require.True(t, outlastsAnHour())
+	require.True(t, outlastsAnHour(t, m, now))
 	require.NoError(t, m.Close())
 	m = start(t, fs, nil, withClock)
 	defer m.Close()
-	require.True(t, outlastsAnHour())
+	require.True(t, outlastsAnHour(t, m, now))
 
 	_, err = m.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
 	require.NoError(t, err)
-	require.False(t, outlastsAnHour())
+	require.False(t, outlastsAnHour(t, m, now))
+}
+
+func TestHoldLeases(t *testing.T) {
+	now := new(jumpingClock)
+	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Clock, cfg.HoldLeases = now, true })
+	defer m.Close()
+	do(t, m, &evaluate.LeaseGrant{ID: 7, TTL: 600})
+	require.True(t, outlastsAnHour(t, m, now))
+	require.NoError(t, m.ReleaseLeases(t.Context()))
+	require.False(t, outlastsAnHour(t, m, now))
+}
+
+// outlastsAnHour advances the clock by an hour, and reports whether lease 7 still has time left.
+func outlastsAnHour(t *testing.T, m *member.Member, now *jumpingClock) bool {
+	t.Helper()
+	now.ahead.Add(int64(time.Hour))
+	info, err := m.LeaseTimeToLive(t.Context(), 7, false)
+	return err == nil && info.TTL > 0
 }

@@ -187,6 +187,7 @@ func (j *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:    c.InitialClusterToken,
 		Join:            !c.NewCluster,
 		ForceNewCluster: c.ForceNewCluster,
+		HoldLeases:      c.InitialCorruptCheck, // No client is served during the check.
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
@@ -412,6 +413,9 @@ func (j *memberServer) checkInitialCorruption() error {
 	}
 	j.env.Logger.Info("this member's data was compared with the other members", "revision", c.Revision,
 		"members", len(c.Compared), "missing", len(c.Missing))
+	if err := j.member.ReleaseLeases(j.lifetime); j.lifetime.Err() == nil {
+		return err
+	}
 	return nil
 }
 

@@ -150,6 +150,15 @@ func TestInitialCorruptCheck(t *testing.T) {
 		p.ready(t)
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
 		require.Contains(t, before, "compared with the other members")
+
+		// Leases are held during the check. They must expire after it.
+		client := connect(t, nil, "http://"+at[0])
+		lease, err := client.Grant(t.Context(), 1)
+		require.NoError(t, err)
+		require.Eventually(t, func() bool {
+			left, err := client.TimeToLive(t.Context(), lease.ID)
+			return err == nil && left.TTL < 0
+		}, time.Minute, 50*time.Millisecond)
 	})
 	// For a large store, the comparison with the other members is slow. If the member is stopped during the
 	// comparison, it must not report a failure.
