@@ -299,7 +299,7 @@ func (le *Lessor) TimeToLive(id int64) (granted, remaining int64, err error) {
 		return 0, 0, ErrNotPrimary
 	case l == nil:
 		return 0, 0, ErrNotFound
-	case le.paused:
+	case le.paused && !l.revoking:
 		remaining = l.effectiveTTL()
 	case !l.revoking:
 		remaining = max(0, int64((l.due[byExpiry]-le.now())/time.Second))

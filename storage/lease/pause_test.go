@@ -53,4 +53,7 @@ func TestPauseDuringRevocation(t *testing.T) {
 	cancel()
 	_, _, err := le.Renew(ctx, 1)
 	require.ErrorIs(t, err, context.Canceled, "the renewal must wait for the revocation")
+	_, left, err := le.TimeToLive(1)
+	require.NoError(t, err)
+	require.Zero(t, left)
 }
