@@ -2,7 +2,6 @@ package backupclient
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -57,7 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	}
 	cfg.AllowNoQuorum = c.onBegin == nil // See isFatal.
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
-	if errors.Is(err, errSuspect) && c.onBegin == nil {
+	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
 		c.acceptsSuspect = true // No other member can serve, and damaged data is better than none.
 		conn, err = dial.First(ctx, cfg, c.beginInTime)
 	}
@@ -84,6 +83,8 @@ type creator struct {
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that a CORRUPT alarm names.
 	acceptsSuspect bool
+	// suspects lists the endpoints that were skipped because of such an alarm.
+	suspects []string
 
 	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
@@ -99,6 +100,9 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
+	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
+		return errSuspect // Asking again would cost the member another checkpoint.
+	}
 	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
 		if err == nil || c.isFatal(err) {

@@ -155,7 +155,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 		return 0, err
 	}
 	newest := c.Backups[len(c.Backups)-1]
-	if newest.Line == "" {
+	if newest.Line == "" || isOfSuspect(newest) {
 		return 0, nil
 	}
 	tip, err := r.Tip(ctx, newest.Line, newest)

@@ -33,6 +33,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	}
 	m := manifestOf(head)
 	if isOfSuspect(m) && !c.acceptsSuspect {
+		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
 	// Release c6eac26 sends no mark, and does not report a missing quorum.

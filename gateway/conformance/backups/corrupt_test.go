@@ -41,4 +41,6 @@ func TestBackupDuringCorruptAlarm(t *testing.T) {
 	require.Equal(t, "m2 incremental", create(both))
 	require.Equal(t, "m1 full", create(suspect))
 	require.Equal(t, "m2 full", create(both))
+	require.NoError(t, members[1].Kill())
+	require.Equal(t, "m1 full", create(suspect), "the only copy that is left must be saved")
 }
