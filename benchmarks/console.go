@@ -216,7 +216,7 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.extraRSS)}, err
 }
 
-// placeholder marks a page that has no content yet, and that a browser loads again.
+// placeholder is the HTML attribute that marks a page whose content is not ready. A browser reloads that page.
 const placeholder = "data-again"
 
 // firstContent fetches a page until it has content. It returns the time until the headers of that response arrived.

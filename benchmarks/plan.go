@@ -251,7 +251,7 @@ func (p *plan) addPeer(text string) error {
 	}
 	var err error
 	if strings.Contains(words[0], "/") {
-		words[0], err = filepath.Abs(words[0]) // A server starts in its own directory.
+		words[0], err = filepath.Abs(words[0]) // The server runs in another working directory.
 	}
 	p.peers = append(p.peers, peer{name: name, binary: words[0], args: words[1:]})
 	return err

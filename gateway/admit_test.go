@@ -34,7 +34,8 @@ func limiter(t *testing.T, wait time.Duration) *admission.Limiter {
 // panics or its client cancels.
 func TestAdmit(t *testing.T) { withEachTransport(t, testAdmit) }
 
-// withEachTransport runs a test twice. A write has a goroutine of its own with grpc-go, and none with our transport.
+// withEachTransport runs test once with each transport. With grpc-go each write runs on its own goroutine; with
+// our transport it does not.
 func withEachTransport(t *testing.T, test func(*testing.T, Transport)) {
 	t.Helper()
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
@@ -172,7 +173,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	store := newFakeStore()
 	store.leader.Store(0)
 	asked := make(chan struct{}, 100)
-	var confirmed sync.Map // by the request's context
+	var confirmed sync.Map // the contexts of the requests that have called confirm
 	store.confirm = func(ctx context.Context) error {
 		if _, again := confirmed.LoadOrStore(ctx, true); confirmsOnce && !again {
 			return nil

@@ -176,7 +176,8 @@ func (s *slowRecords) Records(table string) (int64, map[string][]byte, error) {
 	return version, rows, err
 }
 
-// A starting member loads its alarms while it applies their changes. The older result must not replace the newer one.
+// At startup, a member may run two loads of its alarms at once: the initial load, and one caused by a change
+// of the alarms. The result of the older load must not replace that of the newer load.
 func TestAlarmsLoadInOrder(t *testing.T) {
 	store := &slowRecords{fakeStore: newFakeStore()}
 	s, _ := serve(t, Config{}, store)
@@ -199,7 +200,8 @@ func TestAlarmsLoadInOrder(t *testing.T) {
 	require.True(t, s.alarms.quotaReached())
 }
 
-// Without a quorum, one request waits to raise the alarm. Those behind it must still end with their contexts.
+// Without a quorum, a request that raises an alarm blocks, and later requests wait behind it. Each waiting
+// request must still return when its context ends.
 func TestRaiseEndsWithItsRequest(t *testing.T) {
 	s, _ := serve(t, Config{}, newFakeStore())
 	s.alarms.raiseSem <- struct{}{}

@@ -58,7 +58,8 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
 }
 
-// maxNameBytes bounds the name of a user or a role. The name is a key in a snapshot file, and bbolt allows no longer key.
+// maxNameBytes limits the length of a user or role name. The name becomes a key in a snapshot file, and this is
+// bbolt's maximum key size.
 const maxNameBytes = 32 << 10
 
 var errNameTooLong = status.Errorf(codes.InvalidArgument, "pebbledash: the name is longer than %d bytes", maxNameBytes)

@@ -122,7 +122,8 @@ func TestReadOfMemberThatLags(t *testing.T) {
 	}
 }
 
-// catchingUp is a store that learns about users while it prepares a copy of its data.
+// catchingUp is a store that simulates a lagging member. It learns of changes to the users while it prepares
+// a copy of its data.
 type catchingUp struct {
 	*member.Member
 	learn func()
@@ -144,8 +145,8 @@ func (s *catchingUp) WriteChanges(_ context.Context, _ backup.Mark, _ bool, w io
 	return err
 }
 
-// A member waits until it has caught up before it copies its data. If it learns meanwhile that the caller is not an
-// administrator, it sends no data.
+// A lagging member catches up before it sends a snapshot, a backup or changes. If it learns while catching up
+// that the caller is not an administrator, it must send no data.
 func TestCopyOfMemberThatLags(t *testing.T) {
 	for name, receive := range map[string]func(context.Context, *grpc.ClientConn) (data []byte, err error){
 		"snapshot": func(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {

@@ -206,7 +206,8 @@ func TestAuthChangeTimesOut(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
-// A name that a snapshot file cannot hold is refused, and so is a permission above the request limit.
+// The server refuses a user or role name that is too long for a snapshot file. It also refuses a permission
+// that exceeds the request size limit.
 func TestAuthSizeLimits(t *testing.T) {
 	const limit = 2 * maxNameBytes
 	_, addr := serve(t, Config{MaxRequestBytes: limit}, newFakeStore())

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files that one message announces.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how many bytes of files are checksummed for one announcement message. Once the limit is
-	// reached, no more files are added to the message.
+	// maxAnnouncedBytes limits the checksum work for one message that announces files. Once this many bytes have
+	// been read for checksums, no more files are added to the message.
 	maxAnnouncedBytes = 64 << 20
 )
 

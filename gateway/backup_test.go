@@ -39,7 +39,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
-	// Use a clock whose timers never fire, so that only the copy deadline can end the calls, and not stallGuard.
+	// Use a clock whose timers never fire. Then stallGuard cannot end the calls; only the copy deadline can.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// Use a fixed flow-control window, so that the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
@@ -86,7 +86,7 @@ func (s *keepingStream) Send(m *backuppb.ChangesResponse) error {
 	return errStalled
 }
 
-// The store frees a value once it has written it. So a message must not refer to the store's memory.
+// The store may free a value as soon as changesSender.Write returns. So the message must hold a copy of it.
 func TestChangesAreCopied(t *testing.T) {
 	stream, value := new(keepingStream), []byte("value")
 	_, err := changesSender{stream, func() error { return nil }}.Write(value)

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A physical compaction of a compacted revision waits for the deletion before it fails.
+// A Compact request for an already compacted revision fails. If Physical is set, the request first waits
+// until the old versions have been deleted.
 func TestRepeatedCompactionWaits(t *testing.T) {
 	store := newFakeStore()
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {

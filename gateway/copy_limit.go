@@ -24,8 +24,9 @@ func (s *Server) identifyAdmin(ctx context.Context) (Caller, error) {
 	return by, toGRPC(err)
 }
 
-// newCopyGuard returns a function to call before each chunk of a backup or snapshot of the given size. The function
-// returns an error once the time limit has passed, or the caller is no longer an administrator.
+// newCopyGuard returns a function to call before sending each chunk of a backup or snapshot. The function
+// returns an error if the copy has exceeded its time limit, or if the user is no longer an administrator.
+// The time limit grows with size, the total number of bytes.
 func (s *Server) newCopyGuard(by Caller, method string, size int64) (mayContinue func() error) {
 	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {

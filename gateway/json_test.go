@@ -236,7 +236,7 @@ func TestMalformedJSONWatchEnds(t *testing.T) {
 	}
 }
 
-// A call that takes one request starts after the WebSocket's first message.
+// Over a WebSocket, a unary call starts as soon as the first message arrives.
 func TestUnaryCallOverWebSocket(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
 	conn := openWebSocket(t, "ws://"+addr+"/v3/kv/range", nil)

@@ -40,8 +40,8 @@ func TestLocksWithoutQuorum(t *testing.T) {
 	timedOut(elections.Leader(ctx, &electionpb.LeaderRequest{Name: name}))
 }
 
-// A cancelled Campaign must not go on waiting for the store. It would later resign, and so delete the key with which the
-// client's next Campaign has become the leader.
+// A cancelled Campaign must stop waiting for the store. Otherwise it would resign later, which deletes its key.
+// By then, the client's next Campaign may have become the leader with the same key.
 func TestCancelledCampaignEnds(t *testing.T) {
 	store := newFakeStore()
 	joining, ended := make(chan struct{}), make(chan error, 1)

@@ -165,7 +165,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
-			// The row below stops all other writes. Never write it to a cluster that is known to be in use.
+			// Once the migration's row is written below, the cluster refuses all other writes. So first check that the
+			// cluster is not in use.
 			if what, err := s.contents(ctx); err != nil || what != "" {
 				return cmp.Or(err, errNotEmpty(what))
 			}
@@ -422,7 +423,7 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// A login adds the row with the signing secret, which the source does not send.
+	// The row with the signing secret is not surplus: the source does not send it, but a login here can add it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

@@ -43,8 +43,8 @@ func TestMirrorIsBounded(t *testing.T) {
 	require.Equal(t, maxMirrorBytes>>20, e.messages)
 }
 
-// Begin must not stop the writes of a cluster that is in use, even briefly. If the call were then interrupted, the
-// cluster would refuse writes until someone aborted the migration.
+// Begin must not block writes to a cluster that is in use, even briefly. If Begin were interrupted while writes
+// were blocked, the cluster would refuse them until someone aborted the migration.
 func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
@@ -75,7 +75,7 @@ func TestMigrationFromItself(t *testing.T) {
 	require.ErrorContains(t, err, "this cluster itself")
 }
 
-// A CORRUPT alarm stops a migration's writes and its finish, like other writes. The migration can still be aborted.
+// A CORRUPT alarm blocks a migration's Mirror and Finish calls, as it blocks other writes. Abort still works.
 func TestMigrationDuringCorruptAlarm(t *testing.T) {
 	m := openMember(t, engine.NewMem(), nil)
 	s, addr := serve(t, Config{}, m)

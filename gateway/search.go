@@ -47,7 +47,7 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 	return found, nil
 }
 
-// Search is Config.Search, but fails if this member's data may be corrupt.
+// Search calls Config.Search. If this member's data may be corrupt, it returns an error instead.
 func (s *Server) Search(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
 	if s.cfg.Search == nil {
 		return nil, unimplemented("search is not enabled on this server")

@@ -62,7 +62,8 @@ type Store interface {
 	LeaseKeys(id int64) ([][]byte, error)
 
 	Status() member.Status
-	// Leader, Term and IsLearner return fields of the Status. Every call needs them, so they must not take a lock.
+	// Leader, Term and IsLearner return fields of the Status. They are called for every request, so they must not
+	// take a lock.
 	Leader() uint64
 	Term() uint64
 	IsLearner() bool

@@ -127,7 +127,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	}
 	ws.progressWanted.Store(false) // NB: reset it before the loop, or a concurrent ProgressWanted could be lost.
 	for w := range ws.progressWatches {
-		// The first call may answer an older read. The second one then answers the newest read, or waits for it.
+		// Call pushProgressOf twice. The first call may send the notification for an older read. The second call
+		// then sends the one for the newest read, or leaves it pending until w reaches that read's revision.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err
@@ -137,7 +138,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	return nil
 }
 
-// pushProgressOf sends w's next requested notification, if w has reached its revision.
+// pushProgressOf sends the next progress notification that was requested for w. If w has not yet reached the
+// requested revision, the notification stays pending.
 func (ws *watchStream) pushProgressOf(w *watch) error {
 	p := &w.progress
 	reported := p.reportedRev.Load()

@@ -394,7 +394,7 @@ const maxMergedBytes = 3 << 20
 func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
-	// The events of the current revision begin at m.events[begin], after sizeBefore bytes.
+	// m.events[begin] is the first event of the current revision. sizeBefore is the size of the events before it.
 	begin, sizeBefore := 0, 0
 	for i, e := range d.Events {
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {

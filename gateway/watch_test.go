@@ -339,7 +339,8 @@ func TestWatchCompacted(t *testing.T) {
 	w.expect("#2@4 canceled", "#2@4 created")
 }
 
-// Deletes look small until their previous values are added. Their responses must still fit gRPC's default limit.
+// A delete event is small until its previous value is added. A response with such events must still fit within
+// gRPC's default message size limit.
 func TestWatchWithLargePreviousValues(t *testing.T) {
 	w := serveWatch(t, Config{}, watchcache.Config{})
 	const revisions = 10

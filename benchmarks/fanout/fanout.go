@@ -174,7 +174,8 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 // follow counts a watcher's events until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
-	// Start at a random count. Otherwise no stream would take a sample if each gets fewer than sampleInterval events.
+	// Start counting at a random offset. If all streams started at 0, a run with fewer than sampleInterval events
+	// per stream would yield no samples.
 	seen := rand.Int64N(r.sampleInterval)
 	for {
 		if err := stream.RecvMsg(&m); err != nil {

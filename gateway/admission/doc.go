@@ -66,7 +66,8 @@
 //  1. A gate never has more seats in use than its limit.
 //  2. No request overtakes another that waits at the same gate, unless the fair queues order them that way.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
-//  4. A request that need not wait takes no lock and allocates nothing, unless it is its resource's first.
+//  4. A request that does not have to wait takes no lock and allocates nothing. The exception is the first
+//     request for each resource.
 //
 // All methods of a Limiter may be called concurrently. A Visit belongs to one goroutine at a time.
 package admission

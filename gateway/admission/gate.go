@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that only the first request of a queue may use. So a flood of
-	// large requests leaves room for other flows.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it is the first in its queue.
+	// This reserve keeps a flood of large requests from crowding out other flows.
 	reservedBytes = 16 << 20
 )
 
@@ -134,7 +134,7 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	return admitted
 }
 
-// pushLocked adds w to a queue, or returns the bound that w would exceed.
+// pushLocked adds w to a queue. If that would exceed a limit, it returns queueFull or bytesFull instead.
 func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 	if !g.fair.push(w, a.flow) {
 		return queueFull

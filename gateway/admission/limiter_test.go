@@ -338,8 +338,9 @@ func TestFairTime(t *testing.T) {
 	})
 }
 
-// After a stall the estimate of a request's duration is far too high. A flooding client gets the excess charge back,
-// but must not overtake other clients.
+// A queue is charged for each request in advance, by an estimate of the request's duration. After a stall the
+// estimate is far too high, and the excess is refunded later. The refunds must not let a flooding client
+// overtake other clients.
 func TestFairAfterStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxMutatingInflight: 200, MaxWait: time.Hour})

@@ -184,8 +184,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// A write that only removes fields adds no entry to managedFields, and may forge the other entries. So a
-		// different manager does not rule r out.
+		// A write that only removes fields adds no entry to managedFields, and the client may have forged the
+		// existing entries. So r may be the author even though its field manager does not match.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}

@@ -5,10 +5,12 @@ import "io"
 // maxDepth is the nesting depth at which shallowReader discards content. The webhook reads no field that deep.
 const maxDepth = 100
 
-// shallowReader reads JSON from r, and replaces the contents of objects and arrays at depth maxDepth with spaces.
+// shallowReader reads JSON from r. It blanks out, with spaces, the contents of objects and arrays at depth
+// maxDepth.
 //
-// encoding/json refuses input that is nested more than 10,000 deep, and cannot continue after it. kube-apiserver accepts
-// a patch of exactly that depth, and nests it in an event. Without this reader, any user could make the rest of a batch
+// encoding/json refuses input that is nested more than 10,000 levels deep, and cannot continue after that
+// error. kube-apiserver accepts a patch of exactly that depth, and its audit event nests the patch even
+// deeper. Without this reader, any user could send such a patch and make the rest of a batch of events
 // unreadable.
 type shallowReader struct {
 	r                 io.Reader

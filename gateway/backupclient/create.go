@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	cfg.AllowNoQuorum = c.onBegin == nil // See isFatal.
+	cfg.AllowNoQuorum = c.onBegin == nil // A Follower needs a quorum; see isFatal.
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
 		c.acceptsSuspect = true // No other member can serve, and damaged data is better than none.
@@ -93,7 +93,7 @@ type creator struct {
 
 // beginInTime is like begin, but gives up after beginLimit.
 func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error {
-	ctx, cancel := context.WithCancel(ctx) // The transfer needs ctx too. It ends with the context of Run.
+	ctx, cancel := context.WithCancel(ctx) // Do not defer cancel: the transfer uses ctx later. Run cancels its parent.
 	_, err := dial.Within(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
 	return err
 }

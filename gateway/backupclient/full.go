@@ -36,7 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// Release c6eac26 sends no mark, and does not report a missing quorum.
+	// A member of release c6eac26 does not report a missing quorum, so check the quorum here. Such a member can
+	// be recognized because it sends no mark.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}

@@ -119,8 +119,10 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine starts over if the current line has no backup left, for example after another writer's prune. Segments
-// cannot be restored without a backup. If the repository cannot be read, the next call checks again.
+// checkLine checks that the current backup.Line still has a backup, because segments cannot be restored
+// without one. If all its backups are gone, for example because another writer has pruned them, checkLine
+// stops storing segments and asks for a new backup. If the repository cannot be read, the next call checks
+// again.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
@@ -214,7 +216,8 @@ func (s *segmenter) connect(ctx context.Context) error {
 	return err
 }
 
-// tryNextEndpoint makes the next segment use a new connection, which also replaces an expired token.
+// tryNextEndpoint makes the next segment use a new connection, starting with the next endpoint. Reconnecting
+// also replaces an expired token.
 func (s *segmenter) tryNextEndpoint() {
 	s.disconnect()
 	s.firstEndpoint++

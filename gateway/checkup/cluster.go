@@ -133,7 +133,7 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		other.markAbsent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// Member.addFindings adds a finding for the missing report.
+		// Nothing to do here: Member.addFindings will later note that the report is missing.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
 		// If the clocks agreed, r.Time would lie between the request and the reply. The offset is how far r.Time lies

@@ -11,8 +11,8 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	// Wrapper holds either raw or the TLS connection over it. Without TLS, gateway/transport reads and writes the
-	// socket directly after the preface, through SyscallConn.
+	// Wrapper holds the connection in the field raw, or a TLS connection on top of it. Without TLS,
+	// gateway/transport bypasses conn after the HTTP/2 preface: it uses SyscallConn to read and write the socket.
 	entrance.Wrapper
 	raw  net.Conn
 	slot *entrance.Slot

@@ -59,9 +59,9 @@ type Mux struct {
 	// its *conn.
 	http2Conns sync.Map
 
-	// limiter limits the number of connections. It also tracks the pending connections: those that neither the
-	// gRPC server nor the HTTP server has taken over yet. Close closes them, because they would delay gRPC's
-	// shutdown.
+	// limiter limits the number of connections. It also tracks the pending connections, which neither the gRPC
+	// server nor the HTTP server has taken over yet. The Close method closes the pending connections, because they
+	// would delay gRPC's shutdown.
 	limiter *entrance.Limiter
 }
 

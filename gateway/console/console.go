@@ -235,7 +235,8 @@ func notFoundAt(h *historypb.Head, key string) error {
 	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
 }
 
-// historyEnded returns an error if the history begins after the moment of h. Then a missing version proves nothing.
+// historyEnded returns an error if the history does not reach back to the requested revision, h.From. In that
+// case, a key may have existed even though no version of it is found.
 func historyEnded(h *historypb.Head) error {
 	if h.From >= h.Since {
 		return nil

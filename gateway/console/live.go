@@ -78,7 +78,8 @@ type changes struct {
 	Missed bool `json:"missed,omitempty"`
 	// Cut is set if some changes of the last revision are left out.
 	Cut bool `json:"cut,omitempty"`
-	// OlderFrom and OlderTo bound the earlier changes that did not fit on a newly opened page. They are 0 if all fit.
+	// OlderFrom and OlderTo are the revision range of the older changes that did not fit on a newly opened page.
+	// Both are 0 if all changes fit.
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 

@@ -100,8 +100,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never clear Lacks. Later reads use the revision, so they cannot detect that the time precedes the oldest
-	// timestamp.
+	// Once Lacks is set, keep it set. Only the first read asks by time, and can detect that the time precedes the
+	// oldest timestamp. Later reads ask by revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -30,7 +30,7 @@ func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error)
 	}
 	res, err := c.Source.Read(ctx, &evaluate.Range{Key: key}, true, member.TableVersion{})
 	if err == nil {
-		err = checkRange(ctx, key, nil) // The read may have waited for this member to catch up.
+		err = checkRange(ctx, key, nil) // Check again: the read may have waited, and permissions may have changed.
 	}
 	if err != nil || len(res.KVs) == 0 {
 		return nil, err
@@ -44,7 +44,7 @@ func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor
 		return err
 	}
 	_, err := c.Source.Scan(ctx, key, end, true, fn)
-	return cmp.Or(checkRange(ctx, key, end), err) // The scan may have waited for this member to catch up.
+	return cmp.Or(checkRange(ctx, key, end), err) // Check again: permissions may have changed during the scan.
 }
 
 // eachChange calls fn for each change in the key range [key, end) whose revision is in [from, to].

@@ -122,7 +122,8 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		defer func() { <-c.countSem }()
 		var of result
 		defer func() {
-			// net/http does not recover panics on this goroutine, and k8s.io/apiserver panics to abort a late response.
+			// Recover here, because net/http does not recover panics on this goroutine. A panic is possible, because
+			// k8s.io/apiserver aborts a late response by panicking.
 			if p := recover(); p != nil {
 				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
 			}

@@ -61,7 +61,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 			return conn, nil
 		}
 		if !isLearner(failed) {
-			return nil, errors.Join(failed, err) // err explains why no voter has served.
+			return nil, errors.Join(failed, err) // err explains why no voter could serve the call.
 		}
 	}
 	return nil, err
@@ -161,7 +161,8 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	return metadata.AppendToOutgoingContext(ctx, "token", r.Token), nil
 }
 
-// ping waits up to DialTimeout for an answer that needs no quorum.
+// ping checks that the member is reachable. It sends a Status request, which needs no quorum, and waits up to
+// DialTimeout for the answer.
 func ping(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
 	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Within calls fn. If fn is still running after limit, Within calls cancel, and returns the error tooLate.
-// Unlike a deadline, the limit ends when fn returns, so a stream that fn opened can continue.
+// Within calls fn. If fn is still running after limit, Within calls cancel and returns the error tooLate.
+// Unlike a context deadline, the limit no longer applies once fn has returned. So a stream that fn opened can
+// outlive the limit.
 func Within[R any](limit time.Duration, tooLate error, fn func() (R, error), cancel context.CancelFunc) (R, error) {
 	waiting, stopWaiting := context.WithTimeout(context.Background(), limit)
 	defer stopWaiting()

@@ -50,7 +50,8 @@ func TestMilliseconds(t *testing.T) {
 	require.Equal(t, int64(1e12-500), m.GetTime())
 }
 
-// A time of day in the hour that repeats at the end of daylight saving time means its latest occurrence.
+// When daylight saving time ends, one hour repeats. A time of day in that hour means its most recent
+// occurrence.
 func TestRepeatedHour(t *testing.T) {
 	for name, repeatsAt := range map[string]time.Time{
 		"Europe/Berlin":    time.Date(2026, 10, 25, 1, 0, 0, 0, time.UTC),

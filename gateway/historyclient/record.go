@@ -72,7 +72,8 @@ func (p *Describer) Describe(v *historypb.Version) *Record {
 	if p.Authors != nil {
 		r.Authors = p.Authors(p.last, v)
 	}
-	// After a gap in the history, the difference to the last version would include other users' changes.
+	// Detect a gap in the history. Across a gap, a comparison with the last version seen would also show changes
+	// that other users made.
 	isGap := v.CreateRevision != p.last.GetCreateRevision() || v.Version > p.last.GetVersion()+1
 	p.last = v
 	if v.Time > 0 {

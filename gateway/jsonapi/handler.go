@@ -139,8 +139,8 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		body.remaining = body.max
 		err := d.Decode(v)
 		if err != nil && body.isStream && !errors.Is(err, io.EOF) {
-			// As in etcd, the call ignores all further requests, but it does not end. Keep reading, or the server would
-			// never notice that the client has left.
+			// After a decoding error, the call ignores all further requests but stays open, as in etcd. Keep reading
+			// the body, or the server would never notice that the client has left.
 			go func() { _, _ = io.Copy(io.Discard, body.ReadCloser) }()
 		}
 		return err

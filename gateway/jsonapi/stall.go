@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A long response is in memory as a whole until it is written, and the gRPC server's bounds no longer count it. So a
-// client must take each piece of such a response within Config.StallTimeout. Short responses have no deadline.
+// A long response stays in memory in full until it is written, and no longer counts against the gRPC server's
+// memory limits. To keep a stalled client from holding that memory, the response is written in pieces. The
+// client must read each piece within Config.StallTimeout. Short responses have no deadline.
 const (
 	pieceBytes          = 1 << 20
 	defaultStallTimeout = time.Minute

@@ -16,7 +16,7 @@ import (
 
 // A client that reads a long response gets all of it. A client that stops reading is disconnected.
 func TestLongResponses(t *testing.T) {
-	line := append(bytes.Repeat([]byte("x"), 64<<20), '\n') // more than the sockets buffer
+	line := append(bytes.Repeat([]byte("x"), 64<<20), '\n') // too large for the socket buffers
 	for name, get := range map[string]func(t *testing.T, addr string) io.Reader{
 		"HTTP": func(t *testing.T, addr string) io.Reader {
 			t.Helper()

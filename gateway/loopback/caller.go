@@ -21,7 +21,8 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. Without users.JSONHeader, the certificate of a JSON proxy would identify the proxy's clients.
+// authentication. For example, if users.JSONHeader were missing, the clients of a JSON proxy would be
+// authenticated by the proxy's own certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

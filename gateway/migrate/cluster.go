@@ -103,7 +103,8 @@ const (
 	scanLimit = 30 * time.Minute
 )
 
-// errSilent is transient, so the next attempt uses another member.
+// errSilent means that a member's stream has timed out. isTransient accepts its status code, so the migration
+// makes another attempt, with another member.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
@@ -125,7 +126,8 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	}
 }
 
-// restoreCode gives an error of etcd its own code again. etcd's grpc-proxy replaces that code with Unknown.
+// restoreCode restores the original gRPC code of an etcd error. etcd's grpc-proxy replaces that code with
+// Unknown.
 func restoreCode(err error) error {
 	if status.Code(err) != codes.Unknown {
 		return err

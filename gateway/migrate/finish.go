@@ -22,7 +22,7 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash that both clusters have at the revision in the field Compared. That revision may be below
+	// Hash is the hash of both clusters at the revision FinishResult.Compared. That revision may be below
 	// FinishResult.Revision, because leases may expire after the comparison.
 	Hash     uint32
 	Compared int64
@@ -57,7 +57,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// ErrFinished can mean that an earlier attempt succeeded, but its response was lost.
+	// Treat ErrFinished as success if this call has asked the destination to finish. An earlier attempt may have
+	// succeeded although its response was lost.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}

@@ -307,8 +307,9 @@ var errAborted = errors.New("the migration was aborted, and the destination acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any
-// later writes to the source, because a "migrate finish" that was killed could not report them.
+// checkNotFinished returns ErrFinished if the migration from this source is finished. If the source has
+// received writes since then, the error mentions them, because "migrate finish" may have been killed before
+// it could report them.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil

@@ -121,7 +121,7 @@ func unframe(value []byte) ([]byte, error) {
 	return rest, err
 }
 
-// inflate decompresses a DEFLATE stream that follows its decompressed length.
+// inflate decompresses rest, which holds the decompressed length as a uvarint, followed by a DEFLATE stream.
 func inflate(rest []byte) ([]byte, error) {
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {

@@ -18,8 +18,8 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the total length of the paths of an object's fields. That total bounds the result of Changes,
-	// and the indentation of the object's YAML.
+	// maxPathBytes limits the combined length of all field paths in an object. This limit also bounds the size of
+	// the result of Changes, and the amount of indentation in the object's YAML.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.
@@ -35,7 +35,7 @@ var (
 	errMalformed = errors.New("malformed protobuf")
 )
 
-// protobufBudget counts the messages that an object may still contain.
+// protobufBudget is the number of protobuf messages that are still allowed in the object being checked.
 type protobufBudget int
 
 // checkProtobuf returns an error unless it is safe to decode message into the Go type typ.
@@ -85,8 +85,8 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes returns the total length of the paths of v and all its parts, where v's own path has pathLen bytes. The
-// result exceeds maxPathBytes if v is nested too deeply.
+// pathBytes returns the total length of the paths of v and of all values nested in v. pathLen is the length of
+// v's own path. If v is nested too deeply, the result exceeds maxPathBytes.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {
 		return maxPathBytes + 1

@@ -18,6 +18,7 @@
 //	lastmanager.go    fast lookup of an object's newest field manager
 //	manifest.go       manifests for kubectl apply, and their order
 //
-// This package makes diffs and manifests; cmd/pebbledash/app/undo decides which fields to restore. names.go
-// resolves kubectl's names to resources; storage/route maps resources to their keys.
+// This package only makes diffs and manifests. The choice of fields to restore is in cmd/pebbledash/app/undo.
+// The file names.go only resolves kubectl's names to resources. The mapping from resources to their keys is in
+// storage/route.
 package objects

@@ -82,7 +82,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return all
 	}
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
-		return nil // A binding has no field manager, although it changes a condition that the scheduler may own.
+		return nil // Binding a pod records no manager, but changes a condition that the scheduler may own.
 	}
 	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
 	// changed fields instead: a manager that changes a field becomes its owner.

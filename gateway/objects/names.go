@@ -86,8 +86,8 @@ func IsBuiltin(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
-// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is off by
-// default, so its name usually means a custom resource.
+// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is
+// disabled by default, so its name usually refers to a custom resource of the same name.
 func IsExperimental(path string) bool {
 	r, ok := Resources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

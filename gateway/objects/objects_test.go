@@ -91,7 +91,7 @@ func TestDecode(t *testing.T) {
 		_, err := objects.Decode(bad)
 		require.ErrorIs(t, err, objects.ErrNoObject, "%q", bad)
 	}
-	// Callers skip values that are not objects, so a damaged object must get another error.
+	// Callers skip a value that fails with ErrNoObject. So a damaged object must fail with a different error.
 	_, err = objects.Decode(value[:len(value)/2])
 	require.ErrorContains(t, err, "cannot be decoded")
 	require.NotErrorIs(t, err, objects.ErrNoObject)

@@ -116,6 +116,6 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 	if p, _ := path.(string); p != "" {
 		key, end = []byte(p), []byte(p[:len(p)-1]+string(rune('/'+1)))
 	}
-	// Recheck too, because permissions may have changed while the keys were counted.
+	// Permissions may have changed while the keys were counted, so check the current permissions too.
 	return by.MayRead(key, end) && by.RecheckRange(key, end) == nil
 }

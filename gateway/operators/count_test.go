@@ -18,7 +18,7 @@ type storedVersions struct {
 	Source
 	all       []mvcc.Version
 	compacted int64
-	// counts is the number of calls of EachVersion.
+	// counts records how many times EachVersion was called.
 	counts int
 }
 
@@ -77,7 +77,7 @@ func TestCount(t *testing.T) {
 	}, got.Status)
 }
 
-// A count whose caller has left still serves the next caller.
+// Counting continues after its caller has cancelled, and the next caller gets the result.
 func TestCountOutlivesItsCaller(t *testing.T) {
 	source := &storedVersions{all: []mvcc.Version{{Rev: mvcc.Revision{Main: 2}, Key: []byte("/registry/pods/a/b")}}}
 	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}

@@ -80,8 +80,8 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// The function assigned to visible would hide the keys that the user must not see. But the resulting empty list
-	// would be misleading, so return an error.
+	// If the user must not read the queried objects, return an error. Merely filtering out their keys would produce
+	// a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
@@ -147,7 +147,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 	return false, nil
 }
 
-// attributes describes a read of the given scope, for authorization by kube-apiserver.
+// attributes returns the attributes with which kube-apiserver is asked to authorize a read of the given scope.
 func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{

@@ -116,7 +116,8 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
 	q.from.Revision = rev - 1 // Also read the previous version, to compute the changes.
-	// Prefer the exact name, because setResource takes the "v2" of the group v2.example.com for an API version.
+	// Try the name as an exact stored name first. setResource would mistake the "v2" in a group such as
+	// v2.example.com for an API version.
 	if exact, err := objects.PathOfStored(name[:first]); err == nil && strings.Contains(exact, "/") {
 		q.path = exact
 	} else if err := q.setResource(name[:first]); err != nil {
@@ -342,8 +343,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// The history does not keep this key. Ignore its Since, which does not apply to the page's other
-			// resources.
+			// If the history does not cover this key, h.Since holds only for this key's resource. A query without a
+			// path also lists other resources, so do not report h.Since for the page.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

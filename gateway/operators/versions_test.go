@@ -10,7 +10,8 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/handlers/responsewriters"
 )
 
-// The store wraps the errors of its callbacks. The client must still get their status, not 500.
+// The store wraps the errors that its callbacks return. The client must still get the HTTP status of the
+// original error, not 500.
 func TestWrappedStatus(t *testing.T) {
 	err := asStatus(errors.Join(apierrors.NewForbidden(allResources, "", errRevoked)))
 	require.EqualValues(t, http.StatusForbidden, responsewriters.ErrorToAPIStatus(err).Code)

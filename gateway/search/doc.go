@@ -17,11 +17,11 @@
 //
 // # Invariants
 //
-//  1. The caller's filter decides for each key before its value is read. Hidden keys affect neither
-//     results nor counts nor errors.
-//  2. Text is never matched against the value of a Secret, and nothing of that value is returned.
+//  1. A key must pass the caller's filter before its value is read. Keys that the filter hides do not affect
+//     results, counts or errors.
+//  2. Text is never matched against the value of a Secret, and no part of that value is returned.
 //  3. A search waits at most maxWait, and runs at most maxDuration. Its memory does not grow with the store.
-//  4. Searches use at most half of the processors, or one, and yield to other requests.
+//  4. Searches use at most half of the processors (one, if there is only one). They yield to other requests.
 //
 // A [Searcher] may be used concurrently.
 package search

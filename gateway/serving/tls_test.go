@@ -470,6 +470,6 @@ func TestDial(t *testing.T) {
 
 func TestAddressWithZone(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // No name may be looked up.
+	cancel() // Make any DNS lookup fail.
 	require.NoError(t, checkAddress(ctx, &x509.Certificate{IPAddresses: []net.IP{net.IPv6loopback}}, "[::1%lo]:1"))
 }

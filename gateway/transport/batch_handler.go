@@ -72,8 +72,8 @@ func (s *Call) notifyEnded(err error) {
 // Flush writes all pending answers on the call's connection, from any batch of Answers. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
-// Answers collects the answers of a batch handler, so that each connection needs one write. It is not
-// safe for concurrent use.
+// Answers collects the answers of a batch handler, so that all answers for a connection go out in one write.
+// It is not safe for concurrent use.
 type Answers struct{ conns []*conn }
 
 // Add answers a call. It sends nothing if the call has ended.

@@ -15,7 +15,8 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads. It leaves memory for the windows of waiting calls.
+	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes, to leave room
+	// for the calls that wait for their turn. Each of those calls may fill its stream's window.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20

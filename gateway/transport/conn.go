@@ -75,7 +75,7 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory held by incomplete unary requests.
+	// unfinished is the memory held by incomplete messages, and by requests that wait for a budget.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget

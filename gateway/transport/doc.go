@@ -62,26 +62,26 @@
 //  1. A header block: 64 KiB, both encoded and decoded. A larger block ends the connection or the call.
 //  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
 //     running, the server stops reading from the connection.
-//  3. Incomplete messages: 128 MiB, and 8 MiB more for those that fit into one frame. A call that would exceed
-//     this is reset. Any message may fill its stream's window, but only 64 messages at a time may be larger than
-//     the window.
-//  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a running call cannot be repeated, its
-//     answer may overdraw the budget. Once a budget's usage reaches 256 MiB, the server replaces long answers
-//     with an error. Each stream queues one message. When all streams together queue more than 64 MiB, the
-//     stalled streams are reset.
+//  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
+//     this limit is reset. Any message may fill its stream's window, but only 64 messages at a time may be
+//     larger than the window.
+//  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a call is already running and cannot
+//     be repeated, its answer is queued even when the budget is full. Once a budget's usage reaches 256 MiB,
+//     the server replaces long answers with an error. Each stream queues one message. When all streams together
+//     queue more than 64 MiB, the stalled streams are reset.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
 //  6. Frames that make no progress: 1,000 in a row within a minute. A frame that cancels a call does not count.
-//     At most two pings may arrive too early. A ping is too early if it follows the previous ping within
+//     The server tolerates at most two early pings. A ping is early if it follows the previous ping within
 //     Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
 // A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
 // # Waits
 //
-// The list below names each wait, the event that ends it, and the tests that cover it. No call waits while
-// nothing is queued (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is
+// The list below names each wait, the event that ends it, and the tests that cover it. A call waits only if
+// something blocks it (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is
 // reset, its deadline passes, or the connection ends. Two timeouts limit the time without progress (stall.go).
 // The long timeout is Config.WriteTimeout. The short timeout is a twelfth of the long one.
 //
@@ -94,19 +94,20 @@
 //     If another call waits for the same budget and the stream's window is closed, the short timeout applies
 //     instead. TestStalledAnswers.
 //  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes
-//     them. If the client never reads, and all streams together queue more than 64 MiB, the stream is reset
-//     after the short timeout. Otherwise the stream stays open, and nothing waits for it. TestUnreadStreams,
+//     them. If the client never reads, the stream normally stays open and blocks nothing else. But if all
+//     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
 //     TestHTTP.
 //  5. LongMessage.Wait waits as in 4, but a unary call is reset after the long timeout in any case.
 //     TestSendersAreWoken.
-//  6. A large upload waits for a turn: at most 64 run at a time, with at most 96 MiB. When an upload ends, or
-//     delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload. TestStalledUploads.
+//  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
+//     upload ends, or delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload.
+//     TestStalledUploads.
 //  7. A unary call waits for the rest of its message. DATA completes the message, and a second message fails
 //     the call. If the client never sends, the call is reset after the long timeout. If incomplete messages
 //     hold more than 64 MiB, the short timeout applies instead. TestStalledUploadsGiveMemoryBack,
 //     TestSecondMessage.
 //  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
-//     the stream stays open, and nothing waits for it. TestReceiverEndsWithHandler.
+//     the stream stays open and blocks nothing else. TestReceiverEndsWithHandler.
 //  9. The writer waits for the socket. If the client never reads, the connection is closed after the long
 //     timeout. TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see 9. TestReaderWaitsForWriter.

@@ -210,7 +210,8 @@ func TestUnfinishedMessages(t *testing.T) {
 	requireServed(t, srv)
 }
 
-// TestUnfinishedStreamMessages checks that the incomplete messages of streams count against the same limit.
+// TestUnfinishedStreamMessages checks that the incomplete messages of streaming calls also count against
+// maxIncompleteBytes.
 func TestUnfinishedStreamMessages(t *testing.T) {
 	const size = maxIncompleteBytes / 8
 	c := &conn{}
@@ -353,7 +354,8 @@ func TestSlowReader(t *testing.T) {
 	require.Less(t, srv.ticks.Load(), srv.inTicks(srv.cfg.KeepaliveInterval), "the connection was closed only by the keepalive")
 }
 
-// TestFrozenClient checks that a client is disconnected if it leaves data in the socket, even if no write blocks.
+// TestFrozenClient checks that the server disconnects a client that leaves data unread in the socket, even if
+// none of the server's writes blocks.
 func TestFrozenClient(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})

@@ -11,8 +11,9 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// maxAckDelay is how long a ping ack waits for other data to be sent with. Clients ping after nearly every
-// response, to size their windows. A separate write for each ack would cost as much as a call.
+// maxAckDelay is how long a ping ack may be delayed so that it can share a write with other data. Clients
+// ping after nearly every response, to size their windows. A separate write for each ack would cost as much
+// as a call.
 const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -24,8 +25,8 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping and reports whether it is allowed. If the server has sent anything for a call since the
-// previous ping, allow resets the strike count. Otherwise, a ping that arrives too early counts as a strike.
+// allow records a ping and reports whether the ping is allowed. If the server has sent anything on any call
+// since the previous ping, the strike count is reset. Otherwise, a ping that arrives too early adds a strike.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -110,7 +111,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Even if no write is blocked, queued data or the connection's end may be waiting for the socket's send queue.
+	// Even if no write is blocked, the connection may be waiting for the socket's send queue to drain, either to
+	// send more data or to finish closing.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

@@ -101,7 +101,7 @@ func TestLongMessageFails(t *testing.T) {
 func TestSendDoesNotWaitForTheClient(t *testing.T) {
 	sent := make(chan error, 1)
 	srv, _ := run(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
-		awaitWritten(t, longCall(ctx).conn) // Otherwise the goroutine that is writing would take over the part.
+		awaitWritten(t, longCall(ctx).conn) // Otherwise a write in progress would send the part for us.
 		long, err := SendLong(ctx, 100)
 		if err == nil {
 			err = long.Send(mem.SliceBuffer(make([]byte, 100)))

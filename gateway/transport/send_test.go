@@ -7,7 +7,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// A steady arrival of short answers must not starve older calls, whether the window or the socket is the bottleneck.
+// A steady stream of short answers must not starve older calls. This holds whether the bottleneck is the
+// flow-control window or the socket.
 func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 	const short = minMaxFrame / 2
 	for name, round := range map[string]func(c *conn, answer func(size int) *Call){
@@ -17,7 +18,7 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 		},
 		"socket": func(c *conn, answer func(int) *Call) {
 			c.sendWindow = 1 << 30
-			for range maxOutput / short { // These arrive during the previous write.
+			for range maxOutput / short { // These answers arrive during the previous write.
 				answer(short)
 			}
 		},

@@ -2,7 +2,7 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor shortens the timeout of a stalled call when memory is scarce. The timeout is then
+// shortTimeoutDivisor determines the timeout of a stalled call when memory is scarce. That timeout is
 // Config.WriteTimeout / shortTimeoutDivisor.
 const shortTimeoutDivisor = 12
 

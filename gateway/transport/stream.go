@@ -22,7 +22,7 @@ type incoming struct {
 	// these three fields.
 	current []byte
 	at      int
-	// charged is the part of conn.unfinished that this stream has added.
+	// charged is the number of bytes that this stream has added to conn.unfinished.
 	charged int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
@@ -108,8 +108,8 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 	}
 }
 
-// charge counts an incomplete message of n bytes against the connection's limit. A message within the stream's window
-// is not counted.
+// charge counts an incomplete message of n bytes against the connection's limit, maxIncompleteBytes. A message
+// of at most streamWindow bytes is not counted.
 func (in *incoming) charge(n int) error {
 	if n <= streamWindow {
 		n = 0

@@ -178,20 +178,22 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. A request that is larger than a stream's window
-// needs a turn to upload. The calls with a turn are limited by maxUploads and maxUploadBytes; the others wait in order.
+// uploads limits the memory that a connection spends on large requests. A request larger than a stream's
+// window must get a turn before it is uploaded. maxUploads and maxUploadBytes limit the calls that have a turn
+// at the same time. Further calls wait in order.
 type uploads struct {
 	// active counts the calls that have a turn. bytes is the sum of their uploadBytes.
 	active, bytes int
 	waiting       list.List // of *Call
 }
 
-// hasRoom reports whether s could have a turn beside the active uploads.
+// hasRoom reports whether the limits allow the upload of s to start in addition to the active uploads.
 func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
 }
 
-// grantLocked gives s an upload turn, unless it has one, and the window for the rest of its request.
+// grantLocked gives s an upload turn if it has none. It then widens the flow-control window of s to fit the
+// rest of the request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()

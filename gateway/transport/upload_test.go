@@ -128,7 +128,7 @@ func TestLongStreamMessage(t *testing.T) {
 // messages. They must wait, not fail.
 func TestLargeUploadsTakeTurns(t *testing.T) {
 	const size = maxIncompleteBytes / 4
-	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10, Clock: clock.NewManual(now())}) // No upload stalls.
+	_, _, address := serve(t, Config{MaxMessageBytes: size + 1<<10, Clock: clock.NewManual(now())}) // With a stopped clock, no upload times out.
 	c, request := dial(t, address), make([]byte, size)
 	var calls errgroup.Group
 	for range 8 {

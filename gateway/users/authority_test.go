@@ -181,7 +181,8 @@ func TestWriteUsesTheLatestUsers(t *testing.T) {
 	require.ErrorIs(t, put("a"), auth.ErrPermissionDenied)
 }
 
-// A lagging member hashes a password for a user who has just become an administrator.
+// HashPassword must accept a caller who has just become an administrator, even if this member's copy of the
+// users does not show that change yet.
 func TestHashPasswordUsesTheLatestUsers(t *testing.T) {
 	a, _ := newAuthority(t)
 	enable(t, a)
@@ -289,7 +290,7 @@ func TestLeasesOfATransaction(t *testing.T) {
 	require.Equal(t, 1, store.waits)
 }
 
-// Visible notices a revocation that this member applies during the request.
+// If this member revokes a user's role during a request, later calls of Visible in that request are denied.
 func TestVisibleAfterRevocation(t *testing.T) {
 	a, _ := newAuthority(t)
 	anonymous, err := a.Identify(t.Context())
@@ -298,7 +299,7 @@ func TestVisibleAfterRevocation(t *testing.T) {
 	_, err = anonymous.Visible([]byte("a"))
 	require.ErrorIs(t, err, auth.ErrUserEmpty)
 
-	// Credentials that were ignored at first count once authentication is on.
+	// Credentials are ignored while authentication is off. If it is turned on during a request, they take effect.
 	early, err := a.identify(logIn(t, a, "alice"), anonymous.State)
 	require.NoError(t, err)
 	visible, err := early.Visible([]byte("a"))

@@ -56,7 +56,8 @@ type bulk struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view keeps the revision's events readable. It is released once they are loaded, or if nobody needs them.
+	// view keeps the revision's events readable in the store. The view is released once the events are loaded, or
+	// if no watcher needs them.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when ready is set.

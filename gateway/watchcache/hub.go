@@ -63,7 +63,7 @@ type Config struct {
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
-	// MaxWatchKeyBytes limits the total length of these watchers' keys and range ends. The default is 512 MiB.
+	// MaxWatchKeyBytes limits the total length of the keys and range ends of all watchers. The default is 512 MiB.
 	MaxWatchKeyBytes int64
 	// MaxStoreReads limits how many streams may read events from the store at once. The default is 4.
 	MaxStoreReads int

@@ -251,7 +251,8 @@ func TestPreload(t *testing.T) {
 	require.EqualValues(t, 499, hub.window.start.Load())
 }
 
-// A member may start at a revision without events. A watcher from the past must still catch up.
+// The revision at which a member starts may have no events. A watcher that starts at an earlier revision must
+// still catch up.
 func TestPreloadBeforeAnEmptyRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
@@ -542,7 +543,8 @@ func TestRestored(t *testing.T) {
 	require.Equal(t, []string{"a@5: 5:a=5"}, r.drain(s))
 }
 
-// A lagging watch that needs previous values ends once a compaction has removed them, even if the window has its events.
+// A lagging watch that needs previous values ends once a compaction has removed those values. It ends even if
+// its events are still in the window.
 func TestPreviousIsCompacted(t *testing.T) {
 	r := newRig(t, Config{MaxPendingEvents: 1})
 	r.put("a=2")

@@ -121,7 +121,8 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// maxLabelBytes is longer than the group and the plural of any Kubernetes resource.
+// maxLabelBytes limits the length of a resource name in a metric label. It is enough for the API group plus the
+// plural name of any Kubernetes resource.
 const maxLabelBytes = 320
 
 // resourcesToReport returns the resources that get metrics: first the built-in resources, then the custom
@@ -131,8 +132,8 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Skip unused resources. Also skip a name that would be a long, invalid or duplicate label value, which is
-	// possible because the names come from arbitrary keys.
+	// Skip unused resources. Also skip a resource whose name is too long for a label value, is not valid UTF-8,
+	// or is a duplicate. Such names can occur because they come from arbitrary keys.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {

@@ -65,8 +65,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree of objects that was read from the store at revision. ok is false if some later events
-// are no longer in the history.
+// fill installs a tree of objects that was read from the store at the given revision. If the history no longer
+// holds all events after that revision, fill installs nothing and returns false.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -99,7 +99,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// A watcher was added after the request, and starts above the reached revision. Go on with the newest request.
+		// The reached revision cannot be reported: either the stream has no watchers, or a watcher that was added after
+		// the request starts above that revision. Continue with the newest request, if one is pending.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -130,8 +130,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The publisher skips an event if getOrCreate returns nil. Such a resource must not appear later with a history that
-	// claims the event. So check the limit on the same map as the lookup, and again under the lock.
+	// If getOrCreate returns nil, the publisher skips the event. The resource must then never exist, because its
+	// history would seem complete but lack that event. So use one version of the map for both the lookup and the
+	// maxResources check, and repeat both under the lock.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r

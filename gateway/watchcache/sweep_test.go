@@ -99,8 +99,8 @@ func TestSweepFreesAPlace(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("/registry/late/@%d: 2:/registry/late/a=1 3:/registry/late/a=2", r.store.Revision())}, r.drain(s))
 }
 
-// A resource must not be created once the limit is reached, even by a caller that began earlier. The publisher may
-// already have skipped one of its events.
+// getOrCreate must not create a resource once maxResources is reached, even if the call began before then. The
+// publisher may already have skipped one of that resource's events.
 func TestLimitIsCheckedUnderTheLock(t *testing.T) {
 	rs := &newRig(t, Config{Resources: route.Prefix("/registry")}).hub.resources
 	rs.mu.Lock()

@@ -33,8 +33,8 @@ type HTTPLimiter struct {
 type httpConn struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if a handler has taken over the connection. The server does not report the closing of such a
-	// connection, so it is removed when the handler returns.
+	// hijacked is set if a handler has taken over the connection. The HTTP server does not report when such a
+	// connection closes, so the connection is removed when the handler returns.
 	hijacked bool
 }
 

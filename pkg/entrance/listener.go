@@ -26,8 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is not set by reads through SyscallConn. It matters only while a connection is pending, and a pending
-	// connection is never read that way.
+	// gotData is set once Read has returned data. Reads through SyscallConn do not set it. That is harmless: the
+	// field matters only while a connection is pending, and a pending connection is never read through SyscallConn.
 	gotData atomic.Bool
 }
 

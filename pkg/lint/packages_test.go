@@ -28,7 +28,7 @@ func TestPackagesAreDescribed(t *testing.T) {
 	}
 }
 
-// manyFiles is the number of source files from which a package must describe its files in doc.go.
+// A package with at least manyFiles source files must describe its files in doc.go.
 const manyFiles = 10
 
 // TestFilesAreDescribed checks that the doc.go of a large package names each source file, directly or by a pattern.

@@ -51,8 +51,8 @@ const (
 	minFreeBytes = 512 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
-	// maxDecoded is the maximum number of requests that one call of Find decodes. Find also decodes, and then skips,
-	// requests that began after the interval.
+	// maxDecoded is the maximum number of requests that one call of Find decodes. It is larger than maxFound,
+	// because Find also decodes requests that turn out to have begun after the requested interval.
 	maxDecoded = 16 * maxFound
 )
 
@@ -311,7 +311,7 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 		}
 		return nil
 	})
-	// Check the floor last, because a trim may have run meanwhile.
+	// A concurrent trim may have deleted some of the requests. So check l.floor after the read, not before it.
 	if err != nil || minuteOf(from.UnixMilli()) < l.floor.Load() {
 		return nil, err
 	}

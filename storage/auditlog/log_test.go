@@ -165,7 +165,8 @@ func TestAuditLogIsBounded(t *testing.T) {
 	require.Positive(t, testutil.ToFloat64(cfg.Metrics.dropped))
 }
 
-// If a trim has deleted one of two requests that may have made a change, Find must not return only the other.
+// Two requests are candidates for the same change, and a trim deletes one of them. Find must not return the
+// remaining request as the only candidate.
 func TestFindAcrossTheFloor(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := open(cfg)

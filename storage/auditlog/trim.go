@@ -89,7 +89,7 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that are older than floor or than Config.CatchUp.
+// trimOutbox deletes the outbox entries that date from before floor, or whose age exceeds Config.CatchUp.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -98,8 +98,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// The clock was once far ahead. Since then each sequence number is the previous one plus 1, so it does not show
-		// the entry's age.
+		// Sequence numbers are normally timestamps, but the clock was once far ahead. Since then, each new number has
+		// been the previous one plus 1. Such numbers do not show an entry's age, so keep a fixed number of entries.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

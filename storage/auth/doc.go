@@ -11,8 +11,8 @@
 //
 //  1. Every change of users, roles, permissions and passwords raises the revision by one. As in
 //     etcd, disabling authentication also raises the revision, but enabling it does not.
-//  2. If an Identity has an older revision than the State, its user may have changed. A check of
-//     keys refuses such an Identity with ErrAuthOldRevision.
+//  2. If an Identity has an older revision than the State, its user may have changed. For such an
+//     Identity, permission checks on keys fail with ErrAuthOldRevision.
 //  3. A simple token is valid only while its user exists, the password is unchanged, and authentication
 //     stays enabled.
 //

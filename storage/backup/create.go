@@ -79,8 +79,10 @@ func (c *Creation) generationOf(f File) string {
 // Close releases the lock.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// Newest returns the newest backup whose manifest is intact, or nil. In a bucket, it fails if a listed manifest is
-// missing. An older backup is not a safe substitute: a stalled Prune that has lost its lock may still remove its files.
+// Newest returns the newest backup whose manifest is intact, or nil.
+//
+// If the repository is in a bucket and a listed manifest is missing, Newest fails. Falling back to an older
+// backup would be unsafe: a stalled Prune that has lost its lock may still remove the older backup's files.
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
@@ -123,8 +125,8 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
 		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
 		case errors.As(err, new(*age.NoIdentityMatchError)):
-			// Another writer has encrypted the file with a key that this one lacks. Replacing the file would break
-			// that writer's backups.
+			// Another writer has encrypted the file with a key that we do not have. Replacing the file would break the
+			// other writer's backups.
 			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
 		case isDamage(err):
 			return false, nil

@@ -62,7 +62,7 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
 			if dir == backupsName {
-				err = fn(name, 0) // Stat may miss a manifest that exists. List it, so that Prune keeps the backup's files.
+				err = fn(name, 0) // Stat may miss an existing manifest. Report it, or Prune would delete its files.
 			}
 		case statErr != nil:
 			err = statErr
@@ -154,8 +154,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// A killed Prune may have removed manifests without a sync. Sync now, so that a power failure cannot bring back a
-	// manifest whose files are deleted.
+	// An earlier Prune may have been killed after it removed manifests, but before it synced their directory. Sync
+	// now, so that a power failure cannot bring back a manifest whose files have been deleted.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

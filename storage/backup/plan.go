@@ -94,8 +94,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the line with the newest backup, unless another line has a later state of the same
-// cluster.
+// newestEnd returns the newest point in lines. Normally that is the end of the line that has the newest backup.
+// If another line reaches a later state of the same cluster, newestEnd returns the end of that line instead.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {

@@ -203,7 +203,8 @@ func memScratch(fs engine.FS) backup.Scratch {
 	return backup.Scratch{FS: fs, Dir: "s", Progress: func(int64) {}}
 }
 
-// Verify does not call a backup damaged because a read of the repository fails, or the scratch directory is full.
+// If reading the repository fails or the scratch directory is full, Verify reports an error. It must not report
+// the backup as damaged.
 func TestVerifyCannotCheck(t *testing.T) {
 	mem := engine.NewMem()
 	addToLine(t, backup.Config{Dir: "r", FS: mem}, "a", 10, second(10))
@@ -274,7 +275,7 @@ func TestHoles(t *testing.T) {
 		require.EqualValues(t, 60, p.Revision)
 		require.Equal(t, compacted < 20, strings.Contains(damage(), hole))
 
-		// Without the segment after the hole, Verify cannot tell whether the hole is damage.
+		// If Verify cannot read the segment after the hole, it cannot tell whether the hole counts as damage.
 		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failing(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
 		var errs []error
 		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.Verified) {

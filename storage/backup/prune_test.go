@@ -45,7 +45,8 @@ func TestPruneWithoutOneKey(t *testing.T) {
 	require.Equal(t, []string{m.ID}, p.Removed)
 }
 
-// A killed Prune has removed a manifest without a sync. The next one removes its files, and then the power fails.
+// A Prune removes a manifest, and is killed before it syncs the removal. A second Prune removes that backup's
+// files, and then the power fails. The manifest must not reappear.
 func TestPruneAfterKilledPrune(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	cfg := backup.Config{Dir: "r", FS: mem}

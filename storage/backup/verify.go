@@ -113,7 +113,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether the backup or some segments of c have left the catalog. Readers of a bucket hold no lock.
+// wasPruned reports whether c's backup, or any of its segments, is no longer in the catalog. This can happen
+// during a check, because readers of a bucket hold no lock that would keep a prune from running.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
@@ -131,8 +132,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds a hole to v's damage, unless a compaction caused it and a later backup follows it. It returns an
-// error if it cannot tell.
+// checkHole records a hole as damage in v. A hole is not damage if a compaction caused it and a backup follows
+// it. If checkHole cannot tell whether the hole is damage, it returns an error.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

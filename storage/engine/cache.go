@@ -11,8 +11,8 @@ import (
 //   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
 //   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
-	// maxHoldGrowth limits the cache's growth during Cache.LimitGrowth, in bytes. With a limit of 0, an empty cache
-	// would stay empty and be useless.
+	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. It is
+	// not 0, because an empty cache would then stay empty and be useless.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20

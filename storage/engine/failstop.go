@@ -53,11 +53,11 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, for errors that Pebble itself calls fatal. It also stops the deletion of files. A running LSM
-// compaction may still record its result in a manifest that the next start will not read. That start needs the
-// compaction's input tables.
+// abort is like fail, but is for errors that Pebble itself treats as fatal. Unlike fail, it also stops the
+// deletion of files. The reason is that a running LSM compaction may still record its result in a manifest
+// that Pebble will not read after a restart. Pebble then still needs the compaction's input tables.
 //
-// The method fail does not stop deletions, so that Pebble can remove partly written tables from a full disk.
+// The fail method allows deletions, so that Pebble can remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {
 	fs.aborted.Store(true)
 	fs.fail(err)

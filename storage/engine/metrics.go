@@ -18,7 +18,7 @@ type Stalls struct {
 	mu sync.Mutex // guards the fields below
 	// ended is the total duration of the stalls that have ended.
 	ended time.Duration
-	// current returns the duration of the current stall. It is nil if there is none.
+	// current returns the duration of the stall in progress. The field is nil if no stall is in progress.
 	current func() time.Duration
 }
 

@@ -16,8 +16,9 @@ import (
 //  2. The caller counts the keys (UncountedError.Count) while the group continues, and retries with the
 //     counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does not
-//     list its keys (mvcc.BulkDelete). If too much has changed, the caller counts again. That is usually
-//     faster. If it still falls behind, evaluation accepts more and more changes (keyCount.recountLimit).
+//     list its keys (mvcc.BulkDelete).
+//  4. If there are too many changes to examine, the caller counts again. The new count is usually faster. If
+//     several attempts fail, each further one may examine more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -32,12 +33,12 @@ type keyCount struct {
 	mvcc.Selection
 	// The embedded Selected holds the count. Its field At is 0 until the keys have been counted.
 	mvcc.Selected
-	// attempts is how often the caller has counted these keys.
+	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int
 }
 
-// recountLimit returns how many changes recount may examine. After a few attempts the limit doubles with each further
-// one. Otherwise steady writes could keep the request from ever succeeding.
+// recountLimit returns how many changes recount may examine. After the first few attempts, each further attempt
+// doubles the limit. With a fixed limit, a steady stream of writes could keep the request from ever succeeding.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -110,8 +111,8 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the number of changes that recount examines at first to update a key count. If there are more,
-	// the caller must count the keys again.
+	// maxRecounted is the initial limit on the changes that recount examines to update a key count (see
+	// recountLimit). If there are more changes than the limit, the caller must count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256

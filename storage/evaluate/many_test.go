@@ -143,7 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// A bulk delete succeeds even if thousands of other keys change between every count and the next attempt.
+// A bulk delete counts its keys and then tries again. It must succeed even if thousands of other keys change
+// after each count, before the next attempt.
 func TestBulkDeleteAmongWrites(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 1

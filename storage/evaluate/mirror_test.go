@@ -210,7 +210,8 @@ func TestMirrorIsRefused(t *testing.T) {
 	}
 }
 
-// A revision or a version near the largest integer would overflow at the next write.
+// Mirror.Check rejects a revision or a version near the largest integer, because the next write would overflow
+// it.
 func TestMirrorLeavesRoomForWrites(t *testing.T) {
 	check := func(revision, version int64) error {
 		change := evaluate.MirrorChange{Key: []byte("k"), Create: 2, Version: version}

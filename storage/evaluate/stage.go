@@ -143,7 +143,7 @@ const maxReusedChanges = 128
 // fraction of a millisecond.
 const defaultYieldInterval = 256
 
-// SetYieldInterval sets the number of keys between two calls of Config.Meanwhile.
+// SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
 func (s *stage) SetYieldInterval(n int) { s.yieldInterval = n }
 
 // step counts one key of a long operation, and calls Config.Meanwhile when it is due.

@@ -43,13 +43,13 @@
 //
 // # Invariants
 //
-//  1. Only the sequencer evaluates, and only after it has applied a fence of its epoch here
-//     (docs/protocol.md, 3). So the effects of an entry fit the state that they are applied to. An
-//     entry names its epoch and its number in it. Every replica drops an entry that is not the next
-//     one of the most recently fenced epoch.
-//  2. A caller is answered after its entry is applied here. If its request changed nothing, it is
-//     answered after every entry that the evaluation saw is applied, and after the epoch was
-//     confirmed following the evaluation.
+//  1. Only the sequencer evaluates requests, and only after it has applied its epoch's fence in this group
+//     (docs/protocol.md, 3). So an entry's effects are applied to the state that they were evaluated against.
+//     Each entry carries its epoch and its number within that epoch. A replica drops an entry unless it is the
+//     next entry of the most recently fenced epoch.
+//  2. A caller is answered after this replica has applied the caller's entry. A request that changed nothing
+//     has no entry, and its answer waits for two things. Every entry that its evaluation saw must be applied,
+//     and the epoch must be confirmed after the evaluation.
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //

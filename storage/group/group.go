@@ -183,7 +183,7 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length of the queue after the last dropAbandoned, or 0 after a tick.
+	// kept is the number of requests that the last dropAbandoned scan left in the queue. Each tick resets it to 0.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -336,7 +336,7 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	defer func() { g.queue = append(g.queue, box.proposals...) }() // The loop may end inside handle; see yieldToRaft.
+	defer func() { g.queue = append(g.queue, box.proposals...) }() // If the loop ends inside handle, failAll must find these requests.
 	for {
 		g.handleReady()
 		// A leader does not evaluate during an append; see canEvaluate.
@@ -382,7 +382,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// dropAbandoned scans only after the queue has doubled. A queue that is over half full cannot double, so reset g.kept.
+	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it would wait for the queue to double,
+	// which cannot happen once the queue is more than half full.
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
 	if g.seq.epoch == 0 {

@@ -292,7 +292,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// Requests whose callers have left make room, even if they fill the queue.
+// A tick removes cancelled requests from the queue, even if the queue is full of them.
 func TestFullQueueDropsAbandoned(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -313,7 +313,7 @@ func TestFullQueueDropsAbandoned(t *testing.T) {
 	require.Eventually(t, func() bool { return r.Queued() == 0 }, time.Minute, time.Millisecond)
 }
 
-// A tick in the middle of an evaluation leaves the queue alone, even if a caller has left.
+// A tick in the middle of an evaluation must not change the queue, even if a queued request was cancelled.
 func TestTickDuringEvaluation(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -523,7 +523,8 @@ func startFragileReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
 	return r, broken
 }
 
-// The log fails while the loop yields to raft, in the middle of an evaluation or of a cut. Each request is answered once.
+// Each request must be answered exactly once if a log write fails while the loop yields to raft. The test
+// covers a yield during an evaluation, and a yield while Group.cut splits an entry into pieces.
 func TestFailedLogDuringYield(t *testing.T) {
 	for _, isCut := range []bool{false, true} {
 		r, broken := startFragileReplica(t)
@@ -539,7 +540,7 @@ func TestFailedLogDuringYield(t *testing.T) {
 			if isCut {
 				r.cfg.PieceBytes = 100
 			} else {
-				r.proposeFence() // The first yield writes this entry.
+				r.proposeFence() // The loop logs this entry when it first yields to raft.
 				r.eval.SetYieldInterval(1)
 			}
 			r.queue = []*Proposal{left, waits}

@@ -333,8 +333,8 @@ func TestLostConfirmation(t *testing.T) {
 	require.Greater(t, a.group.reads.number-number, uint64(100))
 }
 
-// TestLateConfirmation: an answer counts even if it takes longer than an election timeout. It must not confirm a read
-// that arrived after the round began.
+// TestLateConfirmation checks that a reply to a ReadIndex round counts even if it arrives after an election
+// timeout. The late reply must not confirm a read that arrived after the round began.
 func TestLateConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -349,7 +349,7 @@ func TestLateConfirmation(t *testing.T) {
 	a.turn()
 	require.NotEmpty(t, c.net, "the request was not repeated")
 
-	// Deliver the first request and its answers. Every newer heartbeat stays on its way.
+	// Deliver the first request and its answers, but none of the newer heartbeats.
 	c.net = delayed
 	for len(c.net) > 0 {
 		c.deliver(false)

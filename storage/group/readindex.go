@@ -43,7 +43,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// A repeated request keeps its number and its reads. So a late answer to the first request still counts.
+	// Start a new round only if none is in progress. A repeated ReadIndex request keeps the round's number and
+	// reads, so that a late answer to the first request still confirms those reads.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -130,7 +130,7 @@ type tally struct {
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
 	// ReadsOfOwn counts the serializable reads that a former sequencer served at a revision from its own epoch.
 	ReadsOfOwn int
-	// ConfNotes counts the membership changes that were followed by a Group.SpreadCommitIndex in every group.
+	// ConfNotes counts the membership changes after which every group ran Group.SpreadCommitIndex.
 	ConfNotes int
 	// Overthrown counts the members that still acted as the sequencer after another member had replaced them.
 	Overthrown int

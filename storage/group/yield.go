@@ -2,12 +2,13 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader does
-// not lose its leadership. It changes nothing that evaluation depends on.
+// yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader
+// does not lose its leadership. It changes nothing that evaluation depends on.
 //
-// NB: it does not return if a write to the log fails. Group.failAll must then find each unanswered request, once.
+// NB: if a write to the log fails, yieldToRaft does not return, and the loop ends. So at every call, each
+// unanswered request must be in exactly one of the places that Group.failAll searches.
 //
-// Its callers are the evaluator and Group.cut. It must not be called from within handleReady.
+// The evaluator and Group.cut call yieldToRaft. It must not be called from within handleReady.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {

@@ -77,8 +77,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has not been written since times began, such as after a restore. Its versions are older than
-			// the current slot, so a read will find them there.
+			// The group has had no write since revision times were first recorded. This can happen after a restore.
+			// Put its versions into the current slot. They are older than that slot, so a read will find them there.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -129,7 +129,7 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		g, r := k.group, k.run.run // Copy them: after a fatal error, a.do may return while a.add is still running.
+		g, r := k.group, k.run.run // Pass copies: after a fatal error, a.add may keep running after a.do returns.
 		k.err = a.do(func() error { return a.add(g, i, &r) })
 	}
 	if k.err == nil {

@@ -292,7 +292,8 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
-	// The versions are not stored in order. So each pass reads all of them, and keeps the oldest that fit.
+	// The versions are not stored in order. So each pass reads all of them, and selects the oldest remaining
+	// versions that fit into d.historyBytes.
 	for after := (mvcc.Revision{}); ; {
 		w := versionWindow{after: after, limit: d.historyBytes}
 		if err := d.eachVersion(ctx, key, w.add); err != nil {

@@ -155,7 +155,7 @@ func TestKeys(t *testing.T) {
 }
 
 func TestHistory(t *testing.T) {
-	for _, limit := range []int{0, 1, 4, 5} { // A low limit takes several passes.
+	for _, limit := range []int{0, 1, 4, 5} { // With a low limit, History needs several passes.
 		d, err := inspect.Open(inspect.Config{Dir: "data", FS: filledFS(t, 0), HistoryBytes: limit})
 		require.NoError(t, err)
 		versions := func(key string) (out []string) {
@@ -172,7 +172,8 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// A history that has lost a table is damaged. An empty mount point is no history.
+// A history database that has lost an SSTable is reported as damaged. An empty history directory, such as a
+// mount point, is not damaged: it means that the member has no history.
 func TestLostHistory(t *testing.T) {
 	fs := filledFS(t, 0)
 	remove := func(suffix string) (damage []string, found bool) {
@@ -196,7 +197,8 @@ func TestLostHistory(t *testing.T) {
 	require.False(t, found)
 }
 
-// Verify refuses a directory that the member refuses, because its volumes were emptied.
+// A member refuses to start from a data directory whose volumes were emptied. Verify must report such a
+// directory as damaged.
 func TestEmptied(t *testing.T) {
 	fs := filledFS(t, 0)
 	for _, dir := range []string{"data/state", "data/raft"} {
@@ -209,7 +211,7 @@ func TestEmptied(t *testing.T) {
 	require.Contains(t, damage[0], "has run before")
 }
 
-// A partly applied entry is no damage.
+// A partly applied entry does not count as damage.
 func TestUnfinished(t *testing.T) {
 	fs := filledFS(t, 0)
 	db, err := engine.Open(engine.Config{Dir: "data/state", FS: fs, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) }})

@@ -10,13 +10,13 @@ import (
 // versionWindow collects the oldest versions after a revision, in bounded memory.
 type versionWindow struct {
 	after mvcc.Revision
-	// limit bounds size, unless the window has only one version.
+	// limit is the maximum value of the size field. A window with only one version may exceed it.
 	limit int
 
 	versions []*mvcc.Version
 	// size is the total size of the values in versions.
 	size int
-	// isCut is set once the window has dropped its newer half. It then ends before the revision end.
+	// isCut is set once the window has dropped its newer half. From then on, it holds only revisions below w.end.
 	isCut bool
 	end   mvcc.Revision
 }

@@ -227,7 +227,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Pausing must not promote: a revocation in flight still applies, so its lease must not become renewable.
+	// Promote only when resuming. Promoting makes expired leases renewable again. But a revocation that is in
+	// flight when the pause begins will still be applied, so its lease must not be renewed.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}

@@ -29,8 +29,9 @@ func stallFollowers(t *testing.T, c *cluster, disks map[string]*silence) (resume
 	return resume
 }
 
-// A membership change stays in the log after its caller has given up. The next change must be checked against its
-// result. Otherwise a client that retries would add the same member twice.
+// A membership change stays in the log after its caller has given up. The next change must be checked against
+// the member list that the abandoned change produces. Otherwise a client that retries would add the same member
+// twice.
 func TestChangeAfterAbandonedChange(t *testing.T) {
 	c, disks := onSilentLogs(t, steady)
 	leader := c.leader()
@@ -42,7 +43,8 @@ func TestChangeAfterAbandonedChange(t *testing.T) {
 		return leader.HasUnsettledChange()
 	}, "the first change does not reach the log")
 
-	// The second URL gives the new member another ID, as a retry in a later second would.
+	// A member's ID is a hash of its URLs and the current second. Add a second URL, so that this request gets a
+	// different ID, as a later retry would.
 	added := make(chan error, 1)
 	go func() {
 		_, _, err := leader.MemberAdd(member.WithoutTimeout(t.Context()), []string{"unix://nowhere:1", "unix://nowhere:2"}, true)
@@ -77,8 +79,9 @@ func TestAbandonedMoveLeader(t *testing.T) {
 	require.Equal(t, leader.id(), c.leader().id())
 }
 
-// The caller of a removal gives up after the member has left all groups but core. The groups must not add the member
-// again while core's entry is pending. In a cluster of two, they would then wait forever for a member that has stopped.
+// The caller of MemberRemove gives up after the member has left all groups except core. While core's entry for
+// the removal is pending, the other groups must not add the member back. Otherwise, in a cluster of two, those
+// groups would wait forever for the removed member, which has stopped.
 func TestAbandonedRemoval(t *testing.T) {
 	stalled, release := make(chan struct{}), make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
@@ -98,7 +101,7 @@ func TestAbandonedRemoval(t *testing.T) {
 	c.open(other)
 	_, err = leader.MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
-	leader.put("core", "v") // Apply any duplicate of the promotion, which would make raft drop the removal.
+	leader.put("core", "v") // Wait until any duplicate promotion is applied, or raft would drop the removal.
 	go func() { _, _ = leader.WriteRecords(t.Context(), "stall", 0, nil) }()
 	<-stalled // The leader applies nothing more in core.
 

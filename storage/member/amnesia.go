@@ -10,12 +10,16 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a founding member with an unused log out of raft until enough peers confirm that it has never
-// served. A member that has lost its data has forgotten its votes and the writes that it acknowledged, so it could
-// help to elect a leader that lacks them. A peer with different routes does not count, because the two members would
-// store the same key in different groups.
+// amnesiaGuard keeps a founding member out of raft if its log is unused, until enough peers confirm that the
+// member has never served. An unused log may mean that the member has lost its data. Such a member has
+// forgotten its votes and the writes that it acknowledged, so it could help to elect a leader that lacks those
+// writes.
 //
-// checkNew and checkRestored ask the same question earlier, but they let the member start if nobody answers.
+// A peer with different routes cannot confirm, because the two members would store the same key in different
+// groups.
+//
+// checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the
+// member start if no peer answers.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -23,11 +27,11 @@ type amnesiaGuard struct {
 
 	// unconfirmed is set while raft messages must be dropped.
 	unconfirmed atomic.Bool
-	// warnedOf holds the IDs of the peers whose different routes have been logged.
+	// warnedOf holds the IDs of the peers for which a mismatch of routes has already been logged.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
-	// confirmedBy holds the peers that have no record of this member having served.
+	// confirmedBy holds the peers that have confirmed that, as far as they know, this member has never served.
 	confirmedBy map[uint64]bool
 }
 
@@ -39,9 +43,9 @@ func (g *amnesiaGuard) looksNew() bool {
 // arm starts the guard. REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog waits until this member no longer looks new. The member must not publish its client URLs earlier.
-// Otherwise a power failure could leave it recorded as having served, but with an unused log, which looks like data
-// loss.
+// awaitUsedLog waits until looksNew returns false. The member must not publish its client URLs before then.
+// Otherwise, after a power failure, the member's log could be unused although the cluster has recorded that
+// the member has served. That would look like data loss.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -49,8 +53,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks another member whether this member has served before. If it has, confirm stops this member. An error
-// means that the question must be repeated.
+// confirm asks another member whether this member has served before. If this member has served, confirm stops
+// it. If confirm returns an error, the caller must ask again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -71,7 +75,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// Either member may have the wrong flags. Keep asking until one side has formed a cluster.
+		// The two members have different routes, and either one may have the wrong flags. Keep asking until one of
+		// them has formed a cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
 		}
@@ -79,14 +84,15 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// If the other member knows of no member that has served, it may have lost its own data. So wait until this
-		// member and those that have confirmed form a quorum.
+		// If the answer lists a member that has served clients, this one confirmation is enough. Otherwise the other
+		// member may have lost its own data. In that case, wait until the confirming members and this member together
+		// form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
 		return errors.New("too few members have answered")
-	case g.unconfirmed.Load(): // Another peer may have confirmed this member during the call.
+	case g.unconfirmed.Load(): // Do not fail if another peer has confirmed this member meanwhile.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

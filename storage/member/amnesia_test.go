@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A member that was restored with other routes must not take part in the cluster. It would apply the Secrets of the
-// others to one group, and read them from another.
+// A member that was restored with different routes than its peers must not take part in the cluster. It would
+// store the Secrets that its peers replicate in one group, but look for them in another group.
 func TestRestoredWithOtherRoutes(t *testing.T) {
 	t.Parallel()
 	usual, err := route.Parse("pods#pods", "/registry")
@@ -46,7 +46,7 @@ func TestRestoredWithOtherRoutes(t *testing.T) {
 	case err = <-n.failed:
 	case <-n.Ready():
 	}
-	_ = n.Close() // It returns the same error.
+	_ = n.Close() // Close would only repeat err.
 	n.Member, n.listener = nil, nil
 	require.ErrorContains(t, err, "--resource-groups or --etcd-prefix does not match the cluster")
 }

@@ -53,7 +53,7 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last decision that the group had completed at its last fence.
+	// completed is the ID of the last decision that the group had completed when it applied its most recent fence.
 	completed atomic.Uint64
 }
 

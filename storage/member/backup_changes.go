@@ -31,8 +31,9 @@ type lineage struct {
 	// restored from the same backup, or for one cluster before and after a rollback. Moment tells such histories
 	// apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
-	// Voters are the cluster's voters when the mark was made. If most of them have been removed since, the cluster may
-	// have continued with --force-new-cluster. It may then lack changes from before the mark, in any group.
+	// Voters lists the cluster's voters at the time the mark was made. If most of them have since been removed,
+	// the cluster may have been restarted with --force-new-cluster. In that case, any group may have lost changes
+	// that were made before the mark.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's leaseJournal at which the next change set starts. This field plays no
 	// part in identifying the cluster's history, so checkMark ignores it.
@@ -182,7 +183,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	moments, err := bk.moments(after+1, to) // Versions below the compacted revision may still be current.
+	moments, err := bk.moments(after+1, to) // Include compacted revisions: their versions may still be current.
 	if err != nil {
 		return err
 	}

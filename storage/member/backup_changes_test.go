@@ -336,8 +336,8 @@ func TestMarks(t *testing.T) {
 	require.NoError(t, errors.Join(one.Close(), other.Close(), m.Close()))
 }
 
-// TestRestoreKeepsTimes checks that a version from an incremental backup has its original time, also if it is outside
-// core and older than the last compaction.
+// TestRestoreKeepsTimes checks that a version restored from an incremental backup keeps its original time. This
+// must hold even for a version that is in a group other than core and is older than the last compaction.
 func TestRestoreKeepsTimes(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

@@ -258,7 +258,7 @@ func (b evaluationBlocker) Done() <-chan struct{} {
 	return b.Context.Done()
 }
 
-// The evaluation of a multi-group request keeps the databases open, too.
+// Close must not close the databases while a multi-group request is being evaluated.
 func TestStopWaitsForEvaluation(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -278,7 +278,7 @@ func TestStopWaitsForEvaluation(t *testing.T) {
 	require.NoError(t, <-closed)
 }
 
-// Open must return an error if it gives up just before opening succeeds.
+// If Open gives up waiting, it must return an error, even if the member's data opens a moment later.
 func TestOpenGivesUpAtTheLastMoment(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

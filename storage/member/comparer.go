@@ -64,7 +64,8 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken is the maximum number of times that compareSelf retries because other members have compacted its revision.
+// maxOvertaken limits how often compareSelf retries when other members have already compacted the revision that
+// it tries to compare.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {

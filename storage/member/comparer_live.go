@@ -45,15 +45,15 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the live keys of the members in ids, and adds the outcome to c. It does nothing if a majority
-// in c has already outvoted a member. It waits at most limit for the answers.
+// compareLive compares the live keys of the members in ids, and adds the outcome to c. If c already shows that
+// a member differs from the majority, compareLive does nothing. The wait for answers times out after limit.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	isTie := len(c.Different) == len(c.Compared)
 	if len(c.Different) > 0 && !isTie || len(ids) == 0 {
 		return c, nil
 	}
 	agreeing := c.Compared
-	if isTie { // Break the tie by comparing the live keys of both the tied members and those in ids.
+	if isTie { // To break the tie, compare the live keys of the tied members too, not only of the members in ids.
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}

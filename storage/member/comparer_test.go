@@ -174,7 +174,8 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 	}
 }
 
-// Two members differ, and the third has another compacted revision. It must still break the tie.
+// Two members disagree, and the third has a different compacted revision from theirs. The third member must
+// still break the tie.
 func TestCompareBreaksATie(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]
@@ -185,7 +186,8 @@ func TestCompareBreaksATie(t *testing.T) {
 	require.Equal(t, []uint64{bad.id()}, got.Different)
 }
 
-// A compaction overtakes the revision that is being hashed. A caller that has named no revision still gets an answer.
+// While HashKV runs, the store is compacted past the revision being hashed. If the caller did not ask for a
+// specific revision, the call must still succeed.
 func TestHashOvertakenByCompaction(t *testing.T) {
 	var overtake atomic.Pointer[func()]
 	c := newCluster(t, 1, func(cfg *member.Config) {

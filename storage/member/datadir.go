@@ -54,7 +54,8 @@ const (
 	checkpointsName = "checkpoints"
 	historyName     = "history"
 
-	// etcd keeps its data in the directory etcdName, and needs the directory etcdSnapName.
+	// etcdName is the directory in which etcd keeps its data. etcdSnapName is a subdirectory that etcd needs in
+	// order to start.
 	etcdName     = "member"
 	etcdSnapName = "member/snap"
 

@@ -100,8 +100,8 @@ type dbSample struct {
 	historyBytes uint64
 }
 
-// sample returns new figures or, if reading them takes longer than sampleWait, the last ones. A scrape must succeed
-// while the disk hangs, because the other metrics report the hang.
+// sample reads and returns fresh statistics. If that takes longer than sampleWait, it returns the previous
+// sample. A scrape must succeed even while the disk hangs, because the scrape's other metrics reveal the hang.
 func (d *dbCollector) sample() *dbSample {
 	timer := d.m.cfg.Clock.NewTimer(sampleWait)
 	defer timer.Stop()

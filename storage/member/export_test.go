@@ -122,7 +122,8 @@ func (m *Member) ReadyRevision() int64 { return m.readiness.firstPromise.Load() 
 // IsBehind reports whether the member knows that it lags too far behind to become the sequencer.
 func (m *Member) IsBehind() bool { return m.promises.isBehind() }
 
-// AbortAfterOpen returns the error of an Open that gave up just before opening succeeded.
+// AbortAfterOpen simulates an Open that gives up just before the member finishes opening. It returns the error
+// that Open would return.
 func AbortAfterOpen(ctx context.Context, cfg Config) error {
 	opened := startTask(func() error { return nil })
 	<-opened.done
@@ -140,11 +141,12 @@ func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context)
 	m.leaseKeeper.revokeExpired(ctx, choose)
 }
 
-// TermAfterHeartbeat delivers a heartbeat of core's leader, and returns core's term once it has been handled.
+// TermAfterHeartbeat delivers a heartbeat from core's leader, waits until core has handled it, and returns
+// core's term.
 func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
 	handler{m}.Raft(from, uint16(mvcc.CoreGroup), payload)
-	for range 2 { // The loop publishes its status at the end of a turn.
+	for range 2 { // Wait for two turns: the loop publishes its term at the end of a turn.
 		handled := make(chan struct{})
 		if err := m.backend.core.Progress(func(map[uint64]group.Progress) { close(handled) }); err != nil {
 			return 0, err

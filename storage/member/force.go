@@ -60,21 +60,25 @@ func (be *backend) forceNewCluster() error {
 	return nil
 }
 
-// mayBeOfOldCluster reports whether a peer may belong to the cluster that --force-new-cluster has left. The logs of
-// that cluster differ from this member's, so its raft messages and promises must not be accepted.
+// mayBeOfOldCluster reports whether a peer may belong to the cluster that this member was in before
+// --force-new-cluster. That cluster's logs differ from this member's, so the raft messages and promises of
+// such a peer must not be accepted.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		return true // The old members might not be removed yet.
+		return true // Before this member is the sequencer, the old members might still be listed.
 	}
-	// The old cluster may have added members while this member was down. An anonymous caller has the ID 0.
+	// Distrust an unknown ID, because the old cluster may have added members while this member was down. The ID 0
+	// is an exception: it stands for an anonymous caller.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
-// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member with only part of a change,
-// or compacted above its own revision. Such a member must not serve.
+// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member in a state from
+// which it must not serve. In such a state, either the member has only part of a change, or its compacted
+// revision is above its current revision.
 //
-// forceNewCluster sees only the states, because the logs are applied later. So this check runs when an epoch begins.
+// The check runs when an epoch begins. forceNewCluster cannot make it, because the raft logs have not been
+// applied yet when forceNewCluster runs.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil
@@ -97,8 +101,9 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged warns if --force-new-cluster has left a group without changes that core has. The sequencer
-// completes only the last multi-group change. The member serves anyway, because it may be the only copy of the data.
+// warnIfGroupLagged logs a warning if, after --force-new-cluster, a group lacks changes that core has. The
+// sequencer cannot fill such a gap, because it completes only the last multi-group change. The member serves
+// anyway, because it may have the only copy of the data.
 // REQUIRES: an epoch is beginning, and no request has been evaluated in it.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {

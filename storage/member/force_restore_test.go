@@ -58,7 +58,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 		case err = <-lags.failed:
 		case <-lags.Ready():
 		}
-		_ = lags.Close() // It returns the same error.
+		_ = lags.Close() // Close only repeats the error from lags.failed.
 	}
 	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
 }
@@ -66,7 +66,8 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 const groupLagged = "this member's raft groups were at different points in time, so some keys might never expire and " +
 	"compactions might fail; to repair this, save a snapshot and restore it"
 
-// If core is ahead of another group, the member serves and warns. Restoring its snapshot repairs the damage.
+// If core is ahead of another group, the member logs a warning but still serves requests. Saving a snapshot of
+// the member and restoring it repairs the damage.
 func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	const key = "/registry/pods/leased"
 	put := func(c *cluster, key string, lease int64) {
@@ -105,11 +106,14 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	}
 }
 
-// halfRestored returns the stopped survivor of three members, configured with --force-new-cluster. It has restored the
-// group named ahead from a raft snapshot, but not the group named held.
+// halfRestored returns the only survivor of a three-member cluster, stopped and configured with
+// --force-new-cluster. The survivor has restored one group (ahead) from a raft snapshot. It has not restored
+// the other group (held).
 //
-// It calls setup while all members run, before while the survivor is down, and after once the survivor has restored the
-// group ahead.
+// The callbacks run in this order:
+//   - setup: while all members are running
+//   - before: while the survivor is down
+//   - after: once the survivor has restored the first group
 func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*cluster)) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")

@@ -119,8 +119,9 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	}
 }
 
-// The old members may still run, and be ahead. Their promises name log indexes that the forced member fills with other
-// entries. If it believed such a promise, it would close revisions that it later assigns to new writes.
+// After --force-new-cluster, the old members may still be running, with longer logs than the forced member.
+// Their promises refer to log indexes at which the forced member writes different entries. If the forced member
+// accepted such a promise, it would close revisions that it later assigns to new writes.
 func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	var force atomic.Pointer[node]
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -129,7 +130,8 @@ func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 		if n == nil {
 			return
 		}
-		// The removal is complete after a flush. Delay that flush until an old member has tried to connect.
+		// The removal of the old members is not complete until the state is flushed. Delay that flush until one of them
+		// has tried to connect.
 		cfg.ForceNewCluster = true
 		cfg.FS = engine.WrapFaulty(n.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {

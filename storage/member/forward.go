@@ -72,7 +72,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 	buf := make([]byte, 0, size)
 	calls := make([]*peer.AsyncCall, 0, len(fs))
 	for _, f := range fs {
-		// If the caller has already given up, nothing would cancel the write at the sequencer.
+		// Do not forward a write whose caller has already given up, because nothing would cancel it at the sequencer.
 		err := f.proposal.Context().Err()
 		if err == nil {
 			start := len(buf)

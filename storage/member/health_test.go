@@ -114,7 +114,7 @@ func TestChecksOfAStalledLog(t *testing.T) {
 	require.Eventually(t, func() bool { return len(problems(t, m)) == 0 }, time.Minute, 10*time.Millisecond)
 }
 
-// A scrape returns while the disk hangs, and shows the hang.
+// While the disk hangs, a scrape of the metrics must still finish, and the metrics must show the hang.
 func TestMetricsWhileDiskHangs(t *testing.T) {
 	t.Parallel()
 	var hangs atomic.Bool

@@ -137,8 +137,9 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks h as incomplete if the member's timestamps begin after the requested time t. revisionAt has then
-// returned the last revision before the timestamps, which may be much later than t.
+// noteUnknownTime marks h as incomplete if the requested time t is before the member's first timestamp. In that
+// case revisionAt has returned the last revision before that timestamp, and this revision may have been
+// written long after t.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -207,8 +208,9 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which the member has seen all changes of a group, and its time if that is
-// known. afterGap is true if the history also holds versions from before a gap. The history may be nil.
+// completeFrom returns the revision from which the member has seen every change of group g. It also returns the
+// time of that revision, if known. afterGap is true if the history also holds older versions, which a gap
+// separates from rev. The history may be nil.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -221,8 +223,8 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 	return rev, at, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if the response header h reports versions as available, but the
-// history has since lost them. oldExtent is the history's extent before the read began.
+// checkNotDropped returns ErrVersionsDropped if the history has lost versions that the response header h
+// reported as available. oldExtent is the history's extent before the read began.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {

@@ -54,8 +54,8 @@ type VersionsHead struct {
 	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
 	// to the last compaction.
 	Partly bool
-	// NotKept names the resources that may lack versions for this reason, as history.Store.NotKept does. It is set
-	// only if From is below the compacted revision.
+	// NotKept names the resources that may lack versions because the history is turned off for them (see
+	// history.Store.NotKept). It is set only if From is below the compacted revision.
 	NotKept []string
 }
 
@@ -63,7 +63,7 @@ type VersionsHead struct {
 type PastVersion struct {
 	mvcc.Version
 	Time time.Time
-	// replaced is set if the version comes from the history, which holds no current versions.
+	// replaced is set if the version comes from the history. Such a version is never current.
 	replaced bool
 }
 
@@ -303,8 +303,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history is complete after the gap. So if v was current at From, its successor must be stored.
-				// Drop v if there is none.
+				// The history is complete after the gap. So if v really was current at w.head.From, the version that
+				// replaced it must be stored. Look for that version, and drop v if it is missing.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

@@ -345,7 +345,8 @@ func TestSinceWithoutRetention(t *testing.T) {
 		require.Equal(t, since, h.Since, resource)
 	}
 
-	// A read of several resources fails if a compaction frees Secrets meanwhile. The next read names them.
+	// A read of several resources fails if a compaction frees versions of Secrets during the read. The next read
+	// lists "secrets" in NotKept.
 	all := &member.VersionsRequest{Key: []byte("/registry/"), End: []byte("/registry0"), From: member.Moment{Revision: last}}
 	err := n.Versions(t.Context(), all, func(h *member.VersionsHead) error {
 		require.Empty(t, h.NotKept)
@@ -381,7 +382,8 @@ func TestTimeBeforeTheTimestamps(t *testing.T) {
 	require.True(t, isComplete(30))
 }
 
-// A restored snapshot has no times. A group that has not been written since must not shorten the history of the others.
+// The revisions in a restored snapshot have no timestamps. A group without writes since the restore must not
+// shorten the history of the other groups.
 func TestHistoryWithQuietRestoredGroup(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

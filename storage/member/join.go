@@ -66,8 +66,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// awaitReplay waits until the member list reflects the committed entries in core's log. After a crash the list may be
-// so old that it shows no member as having served.
+// awaitReplay waits until the member list reflects the committed entries in core's log. Right after a crash,
+// the list may be so stale that hasServed is false for every member.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -78,7 +78,8 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout bounds one round of requests to the members of a cluster. A long election timeout extends it.
+// joinTimeout bounds one round of requests to the members of a cluster. If twice the dial timeout is longer, as
+// with a long election timeout, that limit applies instead.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.

@@ -214,7 +214,8 @@ func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way. It takes two syncs in a row, and another campaign would abort it.
+			// An election is under way, and a new campaign would abort it. Wait longer, because an election takes two
+			// consecutive disk syncs.
 			term, wait = s.Term, time.Duration(2+rank)*g.cfg.TickInterval
 		default:
 			g.backend.core.ReportMemberDown(lostLeader, true)

@@ -68,7 +68,8 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	}
 	ttl, reset, err := lk.leases.Renew(ctx, id)
 	if errors.Is(err, lease.ErrNotFound) {
-		// A deposed sequencer does not know its successor's leases, and the client would stop renewing a live lease.
+		// Confirm that this member is still the sequencer. A deposed sequencer does not know the leases that its
+		// successor has granted. If it answered "not found", the client would stop renewing a live lease.
 		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
@@ -220,8 +221,8 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	wg.Wait()
 }
 
-// demote stops the expiry of leases at the end of an epoch. It also cancels the pending revocations, because the next
-// epoch extends all leases and may renew them.
+// demote stops the expiry of leases at the end of an epoch. It also cancels the pending revocations, because
+// the next epoch extends every lease, and clients may then renew the leases that had expired.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {
@@ -229,7 +230,7 @@ func (lk *leaseKeeper) demote() {
 	}
 }
 
-// ReleaseLeases ends Config.HoldLeases.
+// ReleaseLeases ends the pause in lease expiry that Config.HoldLeases requested.
 func (m *Member) ReleaseLeases(ctx context.Context) error {
 	m.leases.pauseMu.Lock()
 	m.leases.released = true

@@ -18,8 +18,8 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	pauseMu sync.Mutex // guards released, and serializes maybePauseLeases; the locks of records and Lessor follow it
-	// released is set once Config.HoldLeases has ended.
+	pauseMu sync.Mutex // guards released; serializes maybePauseLeases; taken before the records and Lessor locks
+	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
 	released bool
 
 	mu     sync.RWMutex // guards joined; no lock is taken after it

@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A request with a progress timeout has no fixed timeout: it waits as long as the sequencer makes progress on large
-// requests. Requests that may delete many keys have a progress timeout, because a fixed timeout could report a failure
-// for a delete that later succeeds. The context key progressTimeoutKey marks such a request.
+// Requests that may delete many keys have a progress timeout instead of a fixed one. They keep waiting as
+// long as the sequencer makes progress on large requests. A fixed timeout could report a failure for a delete
+// that later succeeds. The context key progressTimeoutKey marks these requests.
 
 type progressTimeoutKey struct{}
 

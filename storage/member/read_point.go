@@ -82,7 +82,7 @@ func (rp *readPath) askPoints() {
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
 //
-// The reply has its last field only if the request has. Older releases neither ask for that field nor send it.
+// The reply includes MinCoreIndex only if the request includes askMinCoreIndex. Older releases send neither.
 const askMinCoreIndex = 1
 
 // remotePoint asks the sequencer for a read point.
@@ -109,7 +109,7 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 		data = data[n:]
 		p.Indexes[i], n = binary.Uvarint(data)
 	}
-	p.MinCoreIndex = p.Indexes[0] // At an older sequencer, any applied entry may have changed the records.
+	p.MinCoreIndex = p.Indexes[0] // Older releases omit this field, so assume that any applied entry changed the records.
 	if n > 0 && len(data) > n {
 		data = data[n:]
 		p.MinCoreIndex, n = binary.Uvarint(data)
@@ -136,7 +136,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Every read waits for the records, so that it sees the first users even on a member that lags in core.
+		// Every read waits until core has applied the latest change of records. So even a member whose core replica
+		// lags sees the first users that were added.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

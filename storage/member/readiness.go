@@ -15,7 +15,8 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the closed revision of the first promise from core's leader.
+	// firstPromise is the closed revision in the first promise that this member has received from core's leader.
+	// The member has caught up once it reaches this revision.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
@@ -97,7 +98,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 
 // tryPublish records this member's name and client URLs in the cluster, unless the cluster already has them.
 func (m *Member) tryPublish(ctx context.Context) error {
-	// Ask the sequencer. After a crash, the local list may lack what the previous process published.
+	// Get the member list from the sequencer. After a crash, the local list may lack the name and URLs that this
+	// member published before the crash.
 	members, err := m.LinearizableMembers(ctx)
 	if err != nil {
 		return err

@@ -64,7 +64,7 @@ func TestPublishAfterCrash(t *testing.T) {
 
 // A restarted member is not ready until it has the records that were written while it was down, such as the users.
 func TestReadyMemberHasTheRecords(t *testing.T) {
-	var opening atomic.Bool // If a member is opened while this is true, its disk writes hang once this is false again.
+	var opening atomic.Bool // A member opened while this is set gets a disk whose writes hang once it is cleared.
 	released := make(chan struct{})
 	release := sync.OnceFunc(func() { close(released) })
 	defer release()

@@ -396,7 +396,8 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// Settle first. If core is about to apply a removal, the other groups must not add that member again.
+			// First wait for any membership change that is still in core's log. If that change removes a member, the
+			// other groups must not add the member again.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

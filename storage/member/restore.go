@@ -167,9 +167,10 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// A name that is listed but does not exist is a broken link. The cleanup must not remove it.
+	// If top is listed in its parent directory but Stat fails, top is a broken symbolic link. The cleanup must not
+	// remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		if _, err := fsys.Stat(top); err != nil { // Otherwise another process has just created it.
+		if _, err := fsys.Stat(top); err != nil { // If Stat succeeds, another process has just created top.
 			return nil, fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", top)
 		}
 	}

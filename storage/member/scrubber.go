@@ -72,7 +72,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		if err := s.scrubTo(ctx, to); err != nil {
 			return err
 		}
-		s.progressed.notify() // Frequent compactions may keep this loop running.
+		s.progressed.notify() // Notify after each pass, because frequent compactions may keep the loop from ending.
 	}
 	return nil
 }

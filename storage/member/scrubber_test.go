@@ -67,7 +67,8 @@ func TestCompactWaitAmongCompactions(t *testing.T) {
 		m.CompactUnnoticed(m.Revision())
 		return m.Revision()
 	}
-	// The scrubber logs the end of each pass. Add a compaction then, before it looks for more work.
+	// The scrubber logs a message at the end of each pass. Use that message to add a compaction before the
+	// scrubber looks for more work.
 	afterPass := onMessage(func(message string) {
 		if message == "deleted compacted versions" && busy.Load() && ctx.Err() == nil {
 			passes.Add(1)

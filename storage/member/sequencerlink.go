@@ -21,7 +21,8 @@ type sequencerLink struct {
 	local *sequencer.Sequencer
 	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
-	// recordsIndex is an applied index of core that covers the last change of any table of records.
+	// recordsIndex is an index that core has applied. It is at or after the last entry that changed a table of
+	// records.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier

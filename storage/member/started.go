@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// startedName is an empty file that is created once core's state is on disk. It tells a new member from one whose log
-// and state are gone, for example because their volumes are not mounted. Older releases ignore it.
+// startedName is the name of an empty file that is created once core's state is on disk. The file distinguishes
+// a new member from a member that has lost its log and state, for example because a volume is not mounted.
+// Older releases ignore the file.
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.
@@ -27,8 +28,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the directory has lost data that it is known to have held. applied and hasLog
-// describe core's state and log.
+// CheckNotLost returns an error if the directory has lost data that it is known to have held. Both
+// arguments describe core: how far its state has been applied, and whether it has a log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

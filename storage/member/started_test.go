@@ -28,7 +28,7 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 		n.refused("has run before, but its log and state are empty")
 	}
 
-	// Without VERSION the directory is new, even if STARTED is left.
+	// A directory without a VERSION file counts as new, even if it still has a STARTED file.
 	require.NoError(t, founder.fs.Remove("data/VERSION"))
 	for _, dir := range []string{"data/raft", "data/state"} {
 		require.NoError(t, founder.fs.RemoveAll(dir))
@@ -50,8 +50,8 @@ func TestRestoredStateIsGone(t *testing.T) {
 	n.refused("does not hold that data")
 }
 
-// All members stop, and a minority loses its data. These members start first, so nobody can refuse them. They must not
-// vote for a member that lacks an acknowledged write.
+// All members stop, and a minority of them lose their data. The emptied members restart first, while no other
+// member is running to refuse them. They must not vote for a member that lacks an acknowledged write.
 func TestLostDataWhileOthersAreDown(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		c := newCluster(t, size, nil)
@@ -86,7 +86,8 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 	}
 }
 
-// A raft message may arrive before the answer that stops an emptied member.
+// A founder that has lost its data stops when a peer tells it that it has run before. A raft message may
+// arrive before that answer, and the founder must ignore the message.
 func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	c := newCluster(t, 0, nil)
 	founder, _ := c.add(false), c.add(false)
@@ -96,8 +97,8 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	require.Less(t, term, uint64(9))
 }
 
-// A founder whose peers never started is restarted with ForceNewCluster. It must not wait for them to confirm that it
-// is new.
+// A founder is restarted with ForceNewCluster, and its peers have never started. The founder must not wait for
+// those peers to confirm that it is a new member.
 func TestForcedFounderAcceptsMembers(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force && !cfg.Join })
@@ -115,8 +116,8 @@ func TestForcedFounderAcceptsMembers(t *testing.T) {
 	c.open(added)
 }
 
-// A member that has lost its data is removed, but keeps restarting with its first flags. It must not store its old
-// identity, or it could not join when it is added again.
+// A member loses its data and is removed from the cluster, but keeps restarting with its original flags.
+// It must not store its old identity. Otherwise it could not join after it is added again.
 func TestRemovedMemberWithoutData(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	first, lost := c.nodes[0], c.nodes[2]

@@ -103,8 +103,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // HaveTokenKeys reports whether all current and future members support token keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's keys, and fetches the keys of the other members. It also fetches their times, because
-// clocks drift, and a token expires by the clock of the member that issued it.
+// loop renews this member's keys, and fetches the keys of the other members. It also fetches each member's
+// clock offset, because clocks drift, and a token expires by the clock of the member that issued it.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()

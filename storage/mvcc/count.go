@@ -11,7 +11,8 @@ import "sync"
 const (
 	// countsSize is the maximum number of cached counts. An evicted count only costs another scan of the keys.
 	countsSize = 1024
-	// maxCountKeyBytes limits the total length of a cached span's bounds.
+	// maxCountKeyBytes limits the combined length of a span's start and end keys. If they are longer, the span's
+	// count is not cached.
 	maxCountKeyBytes = 4096
 )
 

@@ -36,8 +36,8 @@ func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupI
 	}
 }
 
-// MaxImported is the highest revision that a snapshot or a migration may bring. It leaves room for later writes, which
-// would otherwise overflow.
+// MaxImported is the highest revision that may be imported from a snapshot or by a migration. It leaves room
+// for later writes, so that their revisions do not overflow.
 const MaxImported = 7 << 60
 
 // Version adds a version of a key.

@@ -29,8 +29,9 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom is like Scrubbed, but also counts a deletion that is in progress. Call it after a read: that read saw
-// every version that was current at or after the returned revision.
+// CompleteFrom is like Scrubbed, but also includes the versions that Scrub is deleting right now. Call it
+// after a read. The read is then known to have seen every version that was current at or after the returned
+// revision.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -119,7 +120,8 @@ type scrubRound struct {
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the revision that findAllReplaced reports to Keeper.EndRound.
+	// keptUpTo is the revision up to which the keeper will have received all freed versions at the end of this
+	// round. findAllReplaced passes it to Keeper.EndRound.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
 	// revision of the previous round, because the tombstones of that revision have not been deleted yet.

@@ -72,8 +72,8 @@ func TestBrokenCallbackIsNotLost(t *testing.T) {
 	a.expect(t, "connected 2")
 }
 
-// A member reaches an unknown member by a callback. Its dialing has never failed, so once it has the URLs, it must
-// notice the other member's end without delay.
+// Member a does not know b's URLs at first, and reaches b through a callback. So a has never failed to dial b.
+// Once a learns the URLs, it must notice without delay when b stops.
 func TestUnknownPeer(t *testing.T) {
 	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
 	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})

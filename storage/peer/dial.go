@@ -49,12 +49,12 @@ type DialConfig struct {
 	TLS func() *tls.Config
 	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
 	Addr netip.Addr
-	// AskTimeout limits the time in which Ask connects to one URL. The default is 2 s.
+	// AskTimeout is the Ask function's timeout for connecting to one URL. The default is 2 s.
 	AskTimeout time.Duration
 }
 
-// canReach reports whether Addr is set and can be the source of a connection to host. It cannot if host is an address
-// of the other IP version.
+// canReach reports whether c.Addr is set and can be the source address of a connection to host. It returns
+// false if one of the two is an IPv4 address and the other is an IPv6 address.
 func (c DialConfig) canReach(host string) bool {
 	to, err := netip.ParseAddr(host)
 	return c.Addr.IsValid() && (err != nil || to.Unmap().Is4() == c.Addr.Unmap().Is4())

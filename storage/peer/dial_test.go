@@ -22,7 +22,7 @@ func TestURLWithZone(t *testing.T) {
 	require.Equal(t, "::1", config.ServerName)
 }
 
-// A source address must not keep a member from dialling a URL of the other IP version.
+// A member with an IPv6 source address must still be able to dial an IPv4 URL.
 func TestSourceOfOtherIPVersion(t *testing.T) {
 	closed, err := ports.Free(1)
 	require.NoError(t, err)

@@ -79,7 +79,7 @@
 //
 //	1 header    2 chunk    3 end    4 part    answer
 //
-// A long chunk is sent as several parts, followed by its last piece as kind 2.
+// A long chunk is split into pieces. The last piece is sent as kind 2 (chunk), and the others as kind 4 (part).
 //
 // Method CallBack is a stream that is opened in response to record 7. After the greeting, the accepting side
 // sends the full method name of Talk or Snapshot. The stream then continues as that method, with a new

@@ -274,17 +274,19 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 	t.addPeerLocked(id, urls)
 }
 
-// maxPeers is the number of peers at which addUnknownPeer stops adding any.
+// maxPeers limits addUnknownPeer: once the transport has this many peers, addUnknownPeer adds no more.
 const maxPeers = 256
 
-// addUnknownPeer adds a peer without URLs, which is reached only by callbacks until SetPeer gives it URLs.
+// addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only
+// by asking it to call back (callback.go).
 //
-// The peer is a member that joined the cluster while this member was away. If it has become the leader, this member
-// can learn its URLs only by answering it.
+// Such a peer joined the cluster while this member was away. If the peer has become the leader, this member
+// must be able to answer it. Otherwise this member could never learn the peer's URLs.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A member without any peers is still joining. It will get the URLs in a moment, and can then dial.
+	// If this member has no peers yet, it is still joining, so add none. It will get the peers' URLs in a moment,
+	// and can then dial them itself.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

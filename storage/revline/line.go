@@ -68,8 +68,8 @@ type Line struct {
 	// ownRevision is the greatest revision that this member has applied from its own epoch, once that epoch has
 	// ended. It is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported. During this member's own epoch,
-	// Line.present is not raised to seenRevision.
+	// seenRevision is the greatest revision that another sequencer has reported. If the report arrives during this
+	// member's own epoch, Line.present is raised to seenRevision only when the epoch ends.
 	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
@@ -165,7 +165,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// A later sequencer has reported a revision (ObserveRevision). Beginning would close it before it is applied.
+			// A later sequencer has reported a revision that this member has not applied yet (ObserveRevision).
+			// If this epoch began, it would close that revision too early.
 			return
 		}
 		ok = true
@@ -295,8 +296,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records a revision that was applied after the epoch had ended. The revision's request will
-// still be answered.
+// appliedAfterEpochLocked records that a revision was applied after this member's epoch had ended. The request
+// that made the revision will still be answered.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)

@@ -360,7 +360,7 @@ func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	require.False(t, r.HasAppliedOwnChanges(0b110, 9))
 }
 
-// An epoch must not begin once a later sequencer has reported a revision that is not applied yet.
+// If a later sequencer has reported a revision that is not applied yet, Begin must refuse to start an epoch.
 func TestObserveRevisionBeforeTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.fence(1, 0)

@@ -116,7 +116,8 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// resetLargestUpTo records that all events up to the given revision have been removed from the queues.
+// resetLargestUpTo clears m.largest if it is at or below the given revision. Call it after removing all events
+// up to that revision from the queues.
 func (m *merge) resetLargestUpTo(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}

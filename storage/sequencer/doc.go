@@ -1,9 +1,9 @@
 // Package sequencer begins and ends the epochs in which a member is the sequencer. It fences the groups,
-// completes the last decision of the previous epoch, and coordinates transactions over several
-// groups. docs/protocol.md has the protocol and its safety argument (3, 5 and 6).
+// completes the last decision of the previous epoch, and coordinates transactions over several groups.
+// Sections 3, 5 and 6 of docs/protocol.md describe the protocol and its safety argument.
 //
-// The package has no long-lived goroutine. Requests and the groups' loops call it, and the loops' calls never
-// block. storage/evaluate evaluates the requests, and storage/group writes the log.
+// The package has no long-lived goroutine. It is called by requests and by the groups' loops. A call from a
+// loop never blocks. storage/evaluate evaluates the requests, and storage/group writes the log.
 //
 // # Invariants
 //

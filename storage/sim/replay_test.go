@@ -19,7 +19,8 @@ func (oneLease) Compacted() int64                       { return 0 }
 func (oneLease) Leases() ([]int64, error)               { return []int64{7}, nil }
 func (l oneLease) Lease(int64) (int64, [][]byte, error) { return l.ttl, nil, nil }
 
-// A lease may be revoked and granted again during a crash. Adopt must then copy its TTL, but not that of other leases.
+// A lease may be revoked and granted again during a crash, so its TTL is uncertain. Adopt must copy the TTL of
+// a lease only if that lease is marked as uncertain.
 func TestAdoptCopiesTTL(t *testing.T) {
 	for uncertain, want := range map[bool]int64{true: 200, false: 100} {
 		m := sim.NewModel()

@@ -49,8 +49,9 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	return plain, cleanup, nil
 }
 
-// unlinkEarly removes the name of a temporary file if the file can be opened through /proc instead. Then a killed
-// process leaves no copy of the store behind. cleanup closes the file, and removes the name if it still exists.
+// unlinkEarly unlinks a temporary file at once if the file can still be opened through /proc. That way, a
+// killed process leaves no copy of the store behind. The cleanup function closes the file, and removes it
+// unless it is already unlinked.
 func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	path = fmt.Sprint("/proc/self/fd/", f.Fd())
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fileVersion is the etcd version that a written file declares. etcd 3.6 refuses a higher one, and etcd 3.7 has the
-// same buckets.
+// fileVersion is the etcd version that is written into a snapshot file. etcd 3.6 refuses a file with a higher
+// version. This version also suits etcd 3.7, which has the same buckets.
 const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.

@@ -113,7 +113,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	slices.Sort(bad)
 	advice := `remove the damaged files, and run "pebbledash backup create --full"`
 	if r.IsEncrypted() {
-		// A file with another key cannot be told from a file with a damaged header.
+		// A file that was encrypted with an unknown key looks the same as a file with a damaged header.
 		advice = "first check that the key file has the keys of all writers; if it does, " + advice
 	}
 	return fmt.Errorf("%d of %d backups failed the check (see above): %s; %s", len(bad), len(ids), strings.Join(bad, ", "), advice)

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// An intact backup in a newer format must not be reported as damaged, because the report advises removing it.
+// An intact backup in a newer format must not be reported as damaged, because the user would then be advised
+// to remove the backup.
 func TestVerifyStopsAtNewerFormat(t *testing.T) {
 	var out strings.Builder
 	cmd := &cobra.Command{}

@@ -30,9 +30,9 @@
 //	client_flags.go                                        etcdctl's flags for endpoints and credentials
 //	pager.go, progress.go, kubeyaml.go                     terminal output: pager, colours, progress bars, YAML
 //
-// gateway/objects makes the diffs and manifests that the commands print, and package undo plans and writes for
-// "history apply". gateway/historyclient parses moments, also for "backup restore".
+// gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out
+// the changes of "history apply". gateway/historyclient parses moments, including those of "backup restore".
 //
-// gateway/serving loads and reloads the server's certificates for tls.go. The subcommands load theirs with
-// pkg/pemfile; gateway/dial reads no files.
+// tls.go uses gateway/serving to load and reload the server's certificates. The subcommands load their own
+// certificates with pkg/pemfile, because gateway/dial reads no files.
 package app

@@ -40,7 +40,7 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
-				all = prefixTarget(string(own)) // The user gave a key, whose spelling must be kept.
+				all = prefixTarget(string(own)) // The user gave a key, so use the resource path as spelled there.
 			}
 			all.resource = t.resource
 			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {

@@ -135,8 +135,9 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for a field selector. The server would mistake the v2 in
-// widgets.v2.example.com for an API version, and drop it. So resourceOf returns widgets.v1.v2.example.com.
+// resourceOf returns the name of t's resource for use in a field selector. If the API group begins like an
+// API version, resourceOf inserts "v1": widgets.v2.example.com becomes widgets.v1.v2.example.com. Otherwise
+// the server would mistake "v2" for the version, and drop it.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))
@@ -187,8 +188,9 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 	}, nil
 }
 
-// isUnreachableThroughKube reports whether err means that kube-apiserver cannot reach the operators' API. A member with
-// a CORRUPT alarm answers with the same status, 503.
+// isUnreachableThroughKube reports whether err means that kube-apiserver cannot reach the operators' API.
+// Status 503 counts only if the message does not mention CORRUPT, because a reachable member with that alarm
+// also answers 503.
 func isUnreachableThroughKube(err error) bool {
 	return apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !strings.Contains(err.Error(), "CORRUPT")
 }

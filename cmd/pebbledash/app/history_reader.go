@@ -221,7 +221,8 @@ func (f *historyFlags) objects(prefix route.Prefix, resources string, names []st
 	return all, nil
 }
 
-// checkNamed refuses --all-namespaces with the name of a namespaced object, as kubectl does.
+// checkNamed returns an error if --all-namespaces is combined with the name of a namespaced object. kubectl
+// refuses this too.
 func (f *historyFlags) checkNamed(scope objects.Scope, name string) error {
 	if name != "" && f.allNamespaces && scope == objects.Namespaced {
 		return usageError{fmt.Errorf("cannot look up %q in all namespaces; set --namespace", name)}
@@ -535,7 +536,8 @@ func (a *historyReader) coverageNote() string {
 	return text + "; other members may have older history (select one with --endpoints)"
 }
 
-// warnNotKept writes a warning if the result may lack objects, because the member keeps no history of their resource.
+// warnNotKept writes a warning for each resource of which the member keeps no history. The result may lack
+// objects of these resources.
 func (a *historyReader) warnNotKept(w io.Writer) {
 	for _, name := range a.head.GetNotKept() {
 		if name == "*" {

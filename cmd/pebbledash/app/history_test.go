@@ -144,7 +144,7 @@ func words(line string) (all []string) {
 	return all
 }
 
-// Arguments that would silently mean something else are refused.
+// A command refuses arguments that it would otherwise silently misinterpret.
 func TestMisleadingArguments(t *testing.T) {
 	for want, args := range map[string][]string{
 		"a name is empty":       {"history", "diff", "configmaps", "", "--endpoints=http://127.0.0.1:1"},
@@ -157,7 +157,8 @@ func TestMisleadingArguments(t *testing.T) {
 	}
 }
 
-// The server must read a field selector as the resource of the target's key.
+// resourceOf returns a resource name for a field selector. The server must resolve that name to the resource
+// path in the target's key.
 func TestResourceOfSelector(t *testing.T) {
 	k := kubeHistory{prefix: "/registry"}
 	for _, path := range []string{"deployments", "example.com/widgets", "v2.example.com/gadgets"} {
@@ -183,7 +184,8 @@ func TestKeyOf(t *testing.T) {
 	}
 }
 
-// The history may lose its oldest versions between two pages from kube-apiserver.
+// A read through kube-apiserver comes in pages. If the history loses its oldest versions between two pages, the
+// reader must report the history's new start.
 func TestHistoryShrinksBetweenPages(t *testing.T) {
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		page := v1alpha1.ObjectVersionList{History: v1alpha1.HistoryRange{From: 5, To: 5, Since: 9}}
@@ -201,7 +203,7 @@ func TestHistoryShrinksBetweenPages(t *testing.T) {
 	require.Contains(t, reader.coverageNote(), "begins at revision 9")
 }
 
-// A diff says so if it cannot compare the whole objects.
+// If a diff cannot compare the objects in full, its output warns that they may differ.
 func TestDiffOfUnknownKind(t *testing.T) {
 	diff := func(store func(value []byte) []byte) string {
 		version := func(data string) *historypb.Version {
@@ -217,7 +219,7 @@ func TestDiffOfUnknownKind(t *testing.T) {
 	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
 }
 
-// A label selector must not hide the changes of encrypted objects without a word.
+// If a label selector hides the changes of encrypted objects, the command must print a warning.
 func TestChangesOfEncryptedObjects(t *testing.T) {
 	_, addr := startSingle(t)
 	_, err := connect(t, nil, "http://"+addr).Put(t.Context(), "/registry/secrets/shop/s", "k8s:enc:aescbc:v1:key:data")

@@ -98,7 +98,7 @@ type tableWriter struct {
 	err  error
 }
 
-// tableRows is the number of rows for which the column widths are computed at a time.
+// tableRows is the number of rows that a tableWriter buffers. Column widths are computed for each such block.
 const tableRows = 1000
 
 func newTableWriter(out io.Writer) *tableWriter {

@@ -143,7 +143,7 @@ func TestInspectDamage(t *testing.T) {
 	require.Contains(t, stderr, "pebbledash snapshot restore")
 }
 
-// dump shows the state of a member whose log is damaged, and warns that writes may be missing.
+// If a member's log is damaged, "dump" still shows its state, and warns that writes may be missing.
 func TestDumpWithDamagedLog(t *testing.T) {
 	dir := inspected(t)
 	logs, err := filepath.Glob(filepath.Join(dir, "raft", "*"))

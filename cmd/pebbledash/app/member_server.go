@@ -187,7 +187,7 @@ func (j *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:    c.InitialClusterToken,
 		Join:            !c.NewCluster,
 		ForceNewCluster: c.ForceNewCluster,
-		HoldLeases:      c.InitialCorruptCheck, // No client is served during the check.
+		HoldLeases:      c.InitialCorruptCheck, // Clients cannot renew leases during the check.
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
@@ -279,7 +279,7 @@ func (j *memberServer) startAutoCompaction() {
 			Revision: j.member.Revision,
 			Compact: func(ctx context.Context, rev int64) error {
 				if g := j.atomicGateway.Load(); g != nil && g.IsCorrupt() {
-					return errors.New("the alarm CORRUPT is raised") // The old revisions may show where the members diverged.
+					return errors.New("the alarm CORRUPT is raised") // Keep the old revisions: they may show where the members diverged.
 				}
 				_, err := j.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
 				return err

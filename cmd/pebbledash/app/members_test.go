@@ -151,7 +151,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
 		require.Contains(t, before, "compared with the other members")
 
-		// Leases are held during the check. They must expire after it.
+		// Leases do not expire during the corruption check. Verify that they expire again after the check.
 		client := connect(t, nil, "http://"+at[0])
 		lease, err := client.Grant(t.Context(), 1)
 		require.NoError(t, err)

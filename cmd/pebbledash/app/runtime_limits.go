@@ -30,7 +30,8 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
 }
 
-// minKeepAwakeThreads is the lowest GOMAXPROCS at which startSysmonKeepAwake runs, because it needs a spare thread.
+// minKeepAwakeThreads is the lowest GOMAXPROCS at which sysmon.KeepAwake is started. KeepAwake needs a spare
+// thread.
 const minKeepAwakeThreads = 5
 
 // startSysmonKeepAwake keeps the runtime's monitor thread from polling during each sync of the log. See package sysmon.

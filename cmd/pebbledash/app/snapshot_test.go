@@ -113,7 +113,7 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.NoError(t, os.Remove(stray))
 
-	// The files of a running restore are kept, too. Those of a killed restore are not.
+	// The files of a restore that is still running are kept, too. The files that a killed restore left are removed.
 	kill, err := emptyAndLock(dir + restoringSuffix)
 	require.NoError(t, err)
 	require.NoError(t, os.Mkdir(dir+restoringSuffix+"/state", 0o700))

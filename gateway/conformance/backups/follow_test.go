@@ -249,7 +249,7 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
-// If a line loses all its backups, the follower takes a new backup before the next one is due.
+// If all backups of the current line are removed, the follower takes a new backup ahead of schedule.
 func TestLineIsRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: program(t)})

@@ -45,7 +45,7 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	require.Contains(t, string(out), "may lack the newest writes")
 	require.Contains(t, r.Run(t, "verify"), fmt.Sprintf("at revision %d: 1 keys", revision))
 
-	// A scheduled check must notice that all backups are lost.
+	// If all backups are lost, "verify" must fail, so that a scheduled check notices the loss.
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "backups")))
 	_, err = r.Try(t.Context(), "verify")
 	require.ErrorContains(t, err, "has no backups")

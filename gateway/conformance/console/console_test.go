@@ -152,7 +152,8 @@ func TestConsole(t *testing.T) {
 	b.see("Restore this version")
 	b.click("Back to now", "colour: green")
 
-	// A typed date has the UTC offset of its own day. One of these two differs from today's offset.
+	// A date that the user types is converted with the UTC offset of that date, not today's. The test uses a winter
+	// date and a summer date, so one of them always has a different offset than today.
 	call(b, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Berlin"})
 	b.do(chromedp.Navigate(b.base + "/console/keys")) // Unlike a click, Navigate waits for the deferred script.
 	for typed, want := range map[string]string{"2020-01-15 12:00": "2020-01-15T11:00:00Z", "2020-07-15": "2020-07-14T22:00:00Z"} {

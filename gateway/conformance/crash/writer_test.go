@@ -150,7 +150,7 @@ func (w *writer) put(ctx context.Context) error {
 	return w.write(ctx, o)
 }
 
-// remove deletes a key or a range, which might not exist.
+// remove deletes a key or a range of keys. The keys need not exist.
 func (w *writer) remove(ctx context.Context) error {
 	o := w.op()
 	s := step{remove: true, key: w.ownKey()}

@@ -79,7 +79,7 @@ func (c *Client) Open(ctx context.Context, method, path, contentType string, bod
 	return nil, refusal
 }
 
-// Get is Open for a GET request.
+// Get sends a GET request with Client.Open.
 func (c *Client) Get(ctx context.Context, path string) (*http.Response, error) {
 	return c.Open(ctx, http.MethodGet, path, "", nil)
 }

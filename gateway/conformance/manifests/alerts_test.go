@@ -134,7 +134,7 @@ func TestAlerts(t *testing.T) {
 	up{job="pebbledash",instance="m1"} 1+0x30 stale
 	up{job="pebbledash-backup",instance="f1"} 1+0x30 stale`))
 
-	// Only voters count for the quorum, and half of them are too few.
+	// Only voters count toward the quorum, and exactly half of the voters is not a quorum.
 	for series, lost := range map[string]bool{
 		`pebbledash_member_voters{job="pebbledash",instance="m1"} 3+0x60`: false,
 		`pebbledash_member_voters{job="pebbledash",instance="m1"} 6+0x60`: true,
@@ -155,11 +155,12 @@ func TestAlerts(t *testing.T) {
 	etcd_server_is_learner{job="pebbledash",instance="m2"} 1+0x60
 	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner of release c6eac26")
 
-	// A new follower has counted a gap before its first scrape.
+	// The alert also fires if a new backup follower counted a gap before Prometheus first scraped it.
 	require.Equal(t, []string{"PebbledashBackupGap"},
 		firing(t, alerts, healthy+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))
 
-	// The Prometheus operator adds labels to every series.
+	// The recording rules must work with the extra labels, such as pod, that the Prometheus operator adds to every
+	// series.
 	require.Contains(t, firing(t, records, `load 1m
 	pebbledash_member_group_versions_bytes{job="pebbledash",instance="m1",pod="m1",group="core"} 9+0x60
 	etcd_server_quota_backend_bytes{job="pebbledash",instance="m1",pod="m1"} 10+0x60`), "pebbledash:quota_used:ratio")

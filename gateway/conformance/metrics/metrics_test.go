@@ -123,7 +123,8 @@ func resolve(t *testing.T) *server.Binary {
 	return b
 }
 
-// Writes that wait and fail at a follower are counted there, as in etcd.
+// As in etcd, a follower's own metrics count the writes sent to it: as pending while they wait, and as failed
+// when they fail.
 func TestFailedWrites(t *testing.T) {
 	members := server.RunCluster(t, server.Config{Binary: resolve(t).Path, Args: []string{steadyLeader}}, 3)
 	is := func(m *server.Server, name string, want int) bool {
@@ -140,7 +141,8 @@ func TestFailedWrites(t *testing.T) {
 			require.NoError(t, m.Kill())
 		}
 	}
-	// Wait until the follower has noticed, or it could forward a write and fail it at once.
+	// Wait until the follower has noticed that it has no leader. Before that, it could try to forward a write,
+	// and the write would fail at once.
 	require.Eventually(t, func() bool { return is(follower, "has_leader", 0) }, time.Minute, 10*time.Millisecond)
 	const writes = 10
 	ctx, cancel := context.WithCancel(t.Context())

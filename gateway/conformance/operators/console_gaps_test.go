@@ -16,7 +16,8 @@ import (
 
 // The tests in this file check that a page tells its reader when it is incomplete.
 
-// pagesOf returns a function that fetches a page of the console, and requires its status code.
+// pagesOf returns a function that fetches a console page and asserts that the response has the given status
+// code.
 func pagesOf(t *testing.T, port string) func(code int, format string, args ...any) string {
 	t.Helper()
 	return func(code int, format string, args ...any) string {
@@ -60,7 +61,7 @@ func TestConsoleWithoutHistory(t *testing.T) {
 		require.Contains(t, page(http.StatusNotFound, path, key, first), fmt.Sprint("history begins at revision ", compacted), path)
 		require.Contains(t, page(http.StatusNotFound, path, key, compacted), "did not exist", path)
 	}
-	// The live page continues with the changes that the compaction has left.
+	// The live page skips the compacted changes, and continues with those that remain.
 	answer := page(http.StatusOK, "live/changes?from=%d", first)
 	require.Contains(t, answer, fmt.Sprintf(`"next":%d,"missed":true`, compacted+1))
 }
@@ -83,7 +84,7 @@ func TestConsoleWithManyChanges(t *testing.T) {
 	pods := putMany(t, c, "/registry/pods/two/", 300)
 	require.Contains(t, page(http.StatusOK, "live"), "Some changes of this revision are not shown.")
 
-	for range 100 { // These fill the first batch of the live page, and are hidden.
+	for range 100 { // The live page hides Leases, so its first batch shows nothing.
 		putMany(t, c, "/registry/leases/two/", 160)
 	}
 	live := page(http.StatusOK, "live")

@@ -197,7 +197,8 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 	}
 }
 
-// A version can be read by the name that a list reports, even if its group begins like an API version.
+// An object version can be read under the name that a list shows for it. This holds even if the name of the
+// object's API group starts like an API version, as "v2.io" does.
 func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/v2.io/gadgets/one/g", settings("one", "g", "red"))

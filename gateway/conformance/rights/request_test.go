@@ -91,7 +91,7 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		}
 	}
 	if method.Name() == "Snapshot" {
-		return "passes", "" // Return no body: a snapshot's first message might not have the stored values yet.
+		return "passes", "" // Omit the body, because the stored values might not be in the first message.
 	}
 	return "passes", body
 }

@@ -140,7 +140,7 @@ func TestFinishReportsLosses(t *testing.T) {
 			require.Error(t, err, out)
 			require.Contains(t, out, tc.want)
 
-			// The first command might have been killed before it could report anything.
+			// Run "migrate finish" again, as if the first run had been killed before it reported the error.
 			out, err = mirror.finish()
 			require.Error(t, err, out)
 			require.Contains(t, out, tc.again)

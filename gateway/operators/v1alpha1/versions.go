@@ -112,8 +112,8 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the resources whose compacted versions may be missing, because their history is turned off.
-	// Events and leases are not listed. "*" stands for all resources without limits of their own.
+	// NotKept names the resources whose history is turned off, so their compacted versions may be missing. Events
+	// and leases are never listed. "*" stands for all resources that have no history limits of their own.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`

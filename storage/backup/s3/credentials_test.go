@@ -42,7 +42,7 @@ func TestFailedRenewal(t *testing.T) {
 		switch {
 		case r.URL.Path != "/credentials":
 			_, _ = io.WriteString(w, "<ListBucketResult/>")
-		case fetches.Add(1) == 1: // minio-go reads the real clock, so it renews these credentials at each request.
+		case fetches.Add(1) == 1: // By the real clock, which minio-go uses, these have expired. So it renews them at each request.
 			_, _ = io.WriteString(w, `{"AccessKeyId":"a","SecretAccessKey":"b","Expiration":"1970-01-01T01:00:00Z"}`)
 		default:
 			w.WriteHeader(http.StatusServiceUnavailable)

@@ -44,7 +44,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// The second record would become a voter that never starts.
+					// Each record becomes a voter, and this member can be only one of them. The other voter would never
+					// start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
 				}
@@ -64,8 +65,9 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the records of each of the services. It fails if one of the lookups has no clear answer,
-// because this member would otherwise found another cluster than the members that see all records.
+// lookUpServices returns the SRV records of each service. It fails if a lookup returns an error other than "not
+// found". If this member went on with only some of the records, it would create a different cluster from the
+// members that see them all.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
 	var errs [2]error
@@ -87,7 +89,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// The error may be about a name from the resolver's search list. So ask again, in the domain that has answered.
+		// The resolver also tries the domains in its search list, and the error may come from one of them. So repeat
+		// the lookup in the domain where the other service was found.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)

@@ -89,8 +89,8 @@ func (s *service) join(ctx context.Context) (string, error) {
 	return "", err
 }
 
-// checkNames refuses registrations that share a name. They would count as one member with several URLs, so each of
-// these processes would start with the same ID and vote.
+// checkNames returns an error if several processes have registered under the same name. They would count as
+// one member with several URLs, so they would all start and vote with the same member ID.
 func checkNames(members []string) error {
 	seen := map[string]bool{}
 	for _, m := range members {

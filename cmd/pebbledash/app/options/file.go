@@ -273,7 +273,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 				continue
 			}
 			text := scalar(flag, element)
-			if strings.HasSuffix(flag.Name, "-allowed-cn") { // A common name may contain a comma.
+			if strings.HasSuffix(flag.Name, "-allowed-cn") { // Quote a common name, because it may contain a comma.
 				text = `"` + strings.ReplaceAll(text, `"`, `""`) + `"`
 			}
 			parts = append(parts, text)

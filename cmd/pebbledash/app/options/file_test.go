@@ -236,7 +236,7 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-// A file must not admit more certificates than it does in etcd.
+// A configuration file must restrict the accepted certificates at least as much as the same file does in etcd.
 func TestFileLimitsCertificates(t *testing.T) {
 	cfg := config(t, `
 listen-client-urls: https://127.0.0.1:2379

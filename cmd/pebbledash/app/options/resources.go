@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// warnOfAliases warns if a flag's list of resource#value elements has a singular or short name, such as secret or
-// deploy. Such a name is valid, but matches none of Kubernetes' keys.
+// warnOfAliases warns if a flag names a resource by its singular or short name, such as "secret" or "deploy".
+// Such a name is valid, but matches none of Kubernetes' keys. list is the flag's value, and its elements have
+// the form resource#value.
 func (c *CompletedConfig) warnOfAliases(flag, list string) {
 	for element := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ';' }) {
 		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")

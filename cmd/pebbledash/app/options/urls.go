@@ -93,7 +93,7 @@ func SameAddress(u, other url.URL) bool {
 	if network == "unix" || otherNetwork == "unix" {
 		return network == otherNetwork && address == otherAddress
 	}
-	// Go listens on both IP versions for either wildcard.
+	// 0.0.0.0 and :: count as the same host, because Go listens on both IPv4 and IPv6 for either of them.
 	return u.Port() != "0" && (address == otherAddress || u.Port() == other.Port() && isWildcard(u) && isWildcard(other))
 }
 

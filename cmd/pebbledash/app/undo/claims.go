@@ -108,8 +108,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims calls guardDeletingClaim for the claims that are being deleted, but that the plan does not
-// restore. The user may have selected only the workload.
+// guardUnselectedClaims calls guardDeletingClaim for each claim that is being deleted and that the plan does
+// not restore. This case arises if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string]bool{} // the namespaces in which the plan updates a workload with claims
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -197,7 +197,7 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	if wanted.Cmp(capacity) > 0 { // A request may be lowered only to a size above the capacity.
+	if wanted.Cmp(capacity) > 0 { // Kubernetes lets the requested size shrink only if it stays above the capacity.
 		return false, nil
 	}
 	copyField(s.After, s.newest, size...)

@@ -52,8 +52,9 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps the old UID of an object that is left to its controller to that object's owners. It omits pods
-	// and objects that run once, because their claims are not meant to outlive them.
+	// ownersByUID holds the owners of each deleted object that the plan leaves to its controller (see Follow). The
+	// key is the object's old UID. The map omits pods and run-once objects such as Jobs, because their claims are
+	// not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -81,8 +82,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has nothing to show. Objects of controllers count only if the user has selected
-// their resource.
+// IsEmpty reports whether the plan has nothing to show. An object that is left to its controller (Follow)
+// counts only if the user has selected it by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }

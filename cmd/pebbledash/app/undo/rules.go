@@ -38,8 +38,8 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the least precise Specificity that overrides the rule. An object that the user selects at least this
-	// precisely is included despite the rule.
+	// override is the minimum Specificity that overrides the rule. If the user selects an object at least this
+	// precisely, the plan includes the object despite the rule.
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string

@@ -157,8 +157,8 @@ func (s *Step) reserve(claim Ref) {
 	}
 }
 
-// rebindSurvivingClaim adds the claim's UID to the reservation of a recreated volume, if the claim has survived. A claim
-// that was once bound accepts its volume only with that UID.
+// rebindSurvivingClaim handles a recreated volume whose claim still exists. It adds the claim's UID to the
+// volume's spec.claimRef. A claim that has been bound before accepts its volume only if that UID is there.
 func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	ref := claimOf(s.After)
 	if ref == (Ref{}) {
@@ -179,8 +179,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives returns errChanged if the step creates a volume for the UID of a claim that is gone. Kubernetes
-// would reclaim that volume, and might erase its disk.
+// checkClaimSurvives returns errChanged if s creates a volume whose claimRef has the UID of a claim that is
+// gone or being deleted. Kubernetes would reclaim such a volume, and might erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
