@@ -51,8 +51,8 @@ var translations = [...]translation{
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},
 	{group.ErrTooManyRequests, rpctypes.ErrGRPCRequestTooManyRequests},
 	{group.ErrStopped, rpctypes.ErrGRPCStopped},
-	{member.ErrTooLargeToForward, status.Error(codes.InvalidArgument, "pebbledash: request is too large: only the leader "+
-		"accepts more than 64 MiB")},
+	{member.ErrTooLargeToForward, status.Error(codes.InvalidArgument, "pebbledash: request is too large: requests over "+
+		"64 MiB must be sent directly to the leader")},
 	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 1 GiB of keys and values "+
 		"may be changed at once; delete a smaller range")},
 	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 48 MiB of keys and values "+

@@ -154,7 +154,7 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 }
 
 // errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
-var errSuspect = status.Error(codes.Unavailable, "a CORRUPT alarm names the member")
+var errSuspect = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
 // isOfSuspect reports whether a backup comes from a member that a CORRUPT alarm named at the time. An alarm for member
 // 0 names all members.

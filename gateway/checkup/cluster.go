@@ -193,7 +193,7 @@ func (m *Monitor) quotas() (all []Finding) {
 		if quota > 0 && used*100/quota >= fullPercent {
 			all = append(all, Finding{
 				Level: Warn, What: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name),
-				Advice: "At 100% the " + owner + " accepts no new data. Check what fills it, or raise " + flag + ".",
+				Advice: "At 100% the " + owner + " accepts no new data. Check what is using the space, or raise " + flag + ".",
 			})
 		}
 	}

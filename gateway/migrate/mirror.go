@@ -302,7 +302,7 @@ func (m *mirror) beginBatches(ctx context.Context, base int64) error {
 	return err
 }
 
-var errAborted = errors.New("the migration was aborted, and the destination accepts writes")
+var errAborted = errors.New("the migration was aborted; the destination now accepts writes from clients")
 
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")

@@ -141,7 +141,7 @@ func inflate(rest []byte) ([]byte, error) {
 func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	var u runtime.Unknown
 	if err := u.Unmarshal(value[len(protobufMagic):]); err != nil || u.Kind == "" {
-		return nil, cmp.Or(err, errors.New("the value names no kind"))
+		return nil, cmp.Or(err, errors.New("the stored object does not specify its kind"))
 	}
 	if typ, known := scheme.Scheme.AllKnownTypes()[u.GroupVersionKind()]; known {
 		obj, err := fromTyped(typ, u.Raw)

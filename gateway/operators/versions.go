@@ -235,7 +235,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 			return fmt.Errorf("field selector %s supports only the = operator", r.Field)
 		}
 		if before, ok := seen[r.Field]; ok && before != r.Value {
-			return fmt.Errorf("field selector %s has two values", r.Field)
+			return fmt.Errorf("field selector has conflicting values for %s", r.Field)
 		}
 		seen[r.Field] = r.Value
 		var err error

@@ -71,7 +71,7 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	mismatch := sameRoutes(g.cfg, answer)
 	switch {
 	case len(answer.Members) == 0:
-		return fmt.Errorf("member %s is still joining, and does not know the members", FormatID(other))
+		return fmt.Errorf("member %s is still joining, and does not have the member list yet", FormatID(other))
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
@@ -91,7 +91,7 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 			g.unconfirmed.Store(false)
 			return nil
 		}
-		return errors.New("too few members have answered")
+		return errors.New("too few members have confirmed that this member is new")
 	case g.unconfirmed.Load(): // Do not fail if another peer has confirmed this member meanwhile.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))

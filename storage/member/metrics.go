@@ -188,7 +188,8 @@ func (m *Member) register(reg prometheus.Registerer) {
 	gauge("pebbledash", "member", "missing_tombstones",
 		"Deleted keys whose tombstones have yet to be written in the background.",
 		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
-	gauge("pebbledash", "member", "log_write_running_seconds", "How long the current write of the raft logs has been running, or 0.",
+	gauge("pebbledash", "member", "log_write_running_seconds", "Time spent so far on the current raft log write, or 0 "+
+		"if no write is in progress.",
 		func() float64 { return m.backend.writer.Stalled().Seconds() })
 	gauge("pebbledash", "member", "voters", "Members of the cluster that are not learners.",
 		func() float64 { return float64(len(m.backend.core.Replicas().Voters)) })

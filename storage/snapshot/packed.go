@@ -35,7 +35,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	}
 	out, err := os.CreateTemp("", "snapshot-*.db")
 	if err != nil {
-		return "", none, fmt.Errorf("cannot unpack %s (set TMPDIR for another place): %w", path, err)
+		return "", none, fmt.Errorf("cannot unpack %s (set TMPDIR to use another temporary directory): %w", path, err)
 	}
 	plain, cleanup = unlinkEarly(out)
 	n, err := io.Copy(out, &contextReader{ctx, io.LimitReader(content, limit+1)})
@@ -44,7 +44,7 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	}
 	if err != nil {
 		cleanup()
-		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR for another place): %w", path, out.Name(), err)
+		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR to use another temporary directory): %w", path, out.Name(), err)
 	}
 	return plain, cleanup, nil
 }

@@ -114,7 +114,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	advice := `remove the damaged files, and run "pebbledash backup create --full"`
 	if r.IsEncrypted() {
 		// A file that was encrypted with an unknown key looks the same as a file with a damaged header.
-		advice = "first check that the key file has the keys of all writers; if it does, " + advice
+		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
 	}
 	return fmt.Errorf("%d of %d backups failed the check (see above): %s; %s", len(bad), len(ids), strings.Join(bad, ", "), advice)
 }

@@ -114,7 +114,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		}
 	}
 	if slices.Contains(args, "") { // An unset shell variable must not select all objects.
-		return nil, usageError{errors.New("a name is empty")}
+		return nil, usageError{errors.New("a resource or object name must not be empty")}
 	}
 	for i, arg := range args {
 		if strings.HasPrefix(arg, "/") {

@@ -147,9 +147,9 @@ func words(line string) (all []string) {
 // A command refuses arguments that it would otherwise silently misinterpret.
 func TestMisleadingArguments(t *testing.T) {
 	for want, args := range map[string][]string{
-		"a name is empty":       {"history", "diff", "configmaps", "", "--endpoints=http://127.0.0.1:1"},
-		"in all namespaces":     {"history", "changes", "configmaps/a", "-A", "--endpoints=http://127.0.0.1:1"},
-		"or s3://bucket/prefix": {"backup", "list", "--repository=s3:/bucket"},
+		"name must not be empty": {"history", "diff", "configmaps", "", "--endpoints=http://127.0.0.1:1"},
+		"in all namespaces":      {"history", "changes", "configmaps/a", "-A", "--endpoints=http://127.0.0.1:1"},
+		"or s3://bucket/prefix":  {"backup", "list", "--repository=s3:/bucket"},
 	} {
 		code, _, stderr := runMain(t, nil, args...)
 		require.Equal(t, 64, code, stderr)

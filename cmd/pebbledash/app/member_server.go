@@ -279,7 +279,7 @@ func (j *memberServer) startAutoCompaction() {
 			Revision: j.member.Revision,
 			Compact: func(ctx context.Context, rev int64) error {
 				if g := j.atomicGateway.Load(); g != nil && g.IsCorrupt() {
-					return errors.New("the alarm CORRUPT is raised") // Keep the old revisions: they may show where the members diverged.
+					return errors.New("a CORRUPT alarm is active") // Keep the old revisions: they may show where the members diverged.
 				}
 				_, err := j.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
 				return err

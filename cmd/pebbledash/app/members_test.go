@@ -209,7 +209,7 @@ func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
 			&pb.AlarmRequest{Action: action, MemberID: 7, Alarm: pb.AlarmType_CORRUPT})
 		require.NoError(t, err)
 	}
-	wasRefused := func() bool { return strings.Contains(p.log.String(), "the alarm CORRUPT is raised") }
+	wasRefused := func() bool { return strings.Contains(p.log.String(), "a CORRUPT alarm is active") }
 	// On a slow machine the compaction may precede the alarm. Then try again with a new revision.
 	for try := 0; !wasRefused(); try++ {
 		require.Less(t, try, 10, "every compaction has succeeded")

@@ -372,7 +372,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "NotKept names the resources whose compacted versions may be missing, because their history is turned off. Events and leases are not listed. \"*\" stands for all resources without limits of their own.",
+							Description: "NotKept names the resources whose history is turned off, so their compacted versions may be missing. Events and leases are never listed. \"*\" stands for all resources that have no history limits of their own.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{

@@ -84,7 +84,8 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 		"Server name to expect in the discovery service's certificate, if it differs from the endpoint's host name. In "+
 			"etcd, this option exists only in the configuration file.")
 	fs.StringVar(&o.user, "discovery-user", o.user, "User for the discovery service, as name[:password].")
-	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password for --discovery-user. Without this flag, give --discovery-user as name:password.")
+	fs.StringVar(&o.Password, passwordFlag, o.Password, "Password for --discovery-user. Alternatively, set "+
+		"--discovery-user to name:password.")
 	fs.StringVar(&o.AuthToken, "discovery-auth-token", o.AuthToken,
 		"Authentication token for the discovery service, as an alternative to --discovery-user. etcd accepts this "+
 			"setting only in its configuration file.")

@@ -141,7 +141,8 @@ func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 		c.warnOfAliases("history-max-bytes", o.MaxBytes)
 		for _, path := range slices.Sorted(maps.Keys(c.History.Resources)) {
 			if total := c.History.MaxBytes; total > 0 && c.History.Resources[path].MaxBytes > total {
-				c.Warnings = append(c.Warnings, fmt.Sprintf("--history-max-bytes: %s gets at most %d bytes, the limit of the whole history", path, total))
+				c.Warnings = append(c.Warnings, fmt.Sprintf("--history-max-bytes: the limit for %s exceeds the total "+
+					"limit; at most %d bytes are kept", path, total))
 			}
 		}
 	}

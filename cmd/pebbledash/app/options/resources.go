@@ -17,7 +17,8 @@ func (c *CompletedConfig) warnOfAliases(flag, list string) {
 			continue
 		}
 		if plural := objects.Resource(name); plural != name {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s: %q has no effect on Kubernetes' %s; write %q", flag, name, plural, plural))
+			c.Warnings = append(c.Warnings, fmt.Sprintf("--%s: %q does not match the Kubernetes resource %s; use %q "+
+				"instead", flag, name, plural, plural))
 		}
 	}
 }

@@ -289,7 +289,7 @@ func (p *Plan) prepareUpdate(s *Step) {
 		s.Action = same
 	}
 	if s.Writes() && s.hasStuckRollout() {
-		s.Reason += "; afterwards delete its unready pods, because a StatefulSet does not replace them"
+		s.Reason += "; afterwards you must delete its unready pods, because a StatefulSet does not replace them"
 	}
 }
 

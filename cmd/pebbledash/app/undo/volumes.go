@@ -166,7 +166,7 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	}
 	claim, err := p.get(ctx, ref)
 	if apierrors.IsForbidden(err) {
-		s.Reason += "; you have no permission to read its claim, which stays Lost if it has survived"
+		s.Reason += "; you have no permission to read its claim; if the claim still exists, its status stays Lost"
 		return nil
 	}
 	if err != nil || claim == nil {
