@@ -38,7 +38,8 @@ func list(format string, n int) string {
 	return strings.Join(items, ",")
 }
 
-// TestCostlyValues checks that a small value is refused if decoding it would take gigabytes of memory or hours.
+// TestCostlyValues checks that a small value is refused if processing it would take hours, or gigabytes of
+// memory.
 func TestCostlyValues(t *testing.T) {
 	const spec, containers, overhead, mapValue = 2, 2, 32, 2
 	long := strings.Repeat("k", 500_000)

@@ -290,7 +290,7 @@ func TestLeasesOfATransaction(t *testing.T) {
 	require.Equal(t, 1, store.waits)
 }
 
-// If this member revokes a user's role during a request, later calls of Visible in that request are denied.
+// If this member applies a revocation during a request, later calls of Visible in that request are denied.
 func TestVisibleAfterRevocation(t *testing.T) {
 	a, _ := newAuthority(t)
 	anonymous, err := a.Identify(t.Context())

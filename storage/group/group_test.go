@@ -292,7 +292,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// A tick removes cancelled requests from the queue, even if the queue is full of them.
+// After a tick, the loop removes cancelled requests from the queue, even if the queue is full of them.
 func TestFullQueueDropsAbandoned(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

@@ -31,7 +31,7 @@ type amnesiaGuard struct {
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
-	// confirmedBy holds the peers that have confirmed that, as far as they know, this member has never served.
+	// confirmedBy holds the peers that have confirmed that this member is new.
 	confirmedBy map[uint64]bool
 }
 

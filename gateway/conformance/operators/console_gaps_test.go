@@ -84,7 +84,7 @@ func TestConsoleWithManyChanges(t *testing.T) {
 	pods := putMany(t, c, "/registry/pods/two/", 300)
 	require.Contains(t, page(http.StatusOK, "live"), "Some changes of this revision are not shown.")
 
-	for range 100 { // The live page hides Leases, so its first batch shows nothing.
+	for range 100 { // Fill the live page's first batch with Leases, which it hides.
 		putMany(t, c, "/registry/leases/two/", 160)
 	}
 	live := page(http.StatusOK, "live")
