@@ -18,9 +18,8 @@ type listPart struct {
 	pool *bufferpool.Pool
 	// maxBytes limits the size of a part. A part with a single key may be larger.
 	maxBytes int
-	// buffer comes from the pool. b holds the bytes that have been written to the buffer.
-	buffer *[]byte
-	b      []byte
+	buffer *[]byte // from the pool
+	b      []byte  // the used part of *buffer
 	// keys counts the keys in the part. bytes is the total size of these keys and their values.
 	keys, bytes int64
 }

@@ -124,8 +124,8 @@ func (m *Member) warnIfGroupLagged() error {
 		}
 	}
 	if lagged {
-		m.cfg.Logger.Warn("this member's raft groups were at different points in time, so some keys might never expire " +
-			"and compactions might fail; to repair this, save a snapshot and restore it")
+		m.cfg.Logger.Warn("a raft group on this member has missed changes, so some keys might never expire and " +
+			"compactions might fail; to repair this, save a snapshot and restore it")
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
 }
 
-const groupLagged = "this member's raft groups were at different points in time, so some keys might never expire and " +
+const groupLagged = "a raft group on this member has missed changes, so some keys might never expire and " +
 	"compactions might fail; to repair this, save a snapshot and restore it"
 
 // If core is ahead of another group, the member logs a warning but still serves requests. Saving a snapshot of
