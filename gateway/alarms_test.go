@@ -101,6 +101,13 @@ func TestCorrupt(t *testing.T) {
 	require.Empty(t, alarmsNow())
 	_, err = kv.Put(t.Context(), &pb.PutRequest{Key: []byte("a")})
 	require.NoError(t, err)
+
+	store.different = []uint64{fakeMember, fakeVoter}
+	store.compared = store.different
+	s.compareMembers(t.Context())
+	got = alarmsNow()
+	require.Len(t, got, 1)
+	require.Zero(t, got[0].MemberID, "without a majority, the alarm must name no single member")
 }
 
 // A write that reaches the quota raises the alarm. Requests that free space still work.

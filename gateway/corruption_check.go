@@ -55,7 +55,11 @@ func (s *Server) compareMembers(ctx context.Context) {
 	s.log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
 		slog.Int("members", len(c.Compared)), slog.Int("missing", len(c.Missing)),
 		slog.Int("different", len(c.Different)), slog.Duration("took", s.clock.Since(began)))
-	for _, id := range c.Different {
+	suspects := c.Different
+	if c.IsTie() {
+		suspects = []uint64{0} // As in etcd, blame no single member: an operator might remove the healthy one.
+	}
+	for _, id := range suspects {
 		s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id})
 	}
 }

@@ -61,6 +61,8 @@ type fakeStore struct {
 
 	// different lists the members that Compare reports as different.
 	different []uint64
+	// compared lists the members that Compare reports as compared.
+	compared []uint64
 
 	// changed is called after each change of records.
 	changed   func(table string)
@@ -288,7 +290,7 @@ func (f *fakeStore) Bytes() int64 { return f.bytes.Load() }
 func (f *fakeStore) GroupBytes(mvcc.GroupID) int64 { return f.bytes.Load() }
 
 func (f *fakeStore) Compare(context.Context) (member.Comparison, error) {
-	return member.Comparison{Revision: fakeRevision, Different: f.different}, nil
+	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared}, nil
 }
 
 func (f *fakeStore) Records(table string) (int64, map[string][]byte, error) {

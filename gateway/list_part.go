@@ -18,8 +18,8 @@ type listPart struct {
 	pool *bufferpool.Pool
 	// maxBytes limits the size of a part. A part with a single key may be larger.
 	maxBytes int
-	buffer *[]byte // from the pool
-	b      []byte  // the used part of *buffer
+	buffer   *[]byte // from the pool
+	b        []byte  // the used part of *buffer
 	// keys counts the keys in the part. bytes is the total size of these keys and their values.
 	keys, bytes int64
 }

@@ -165,6 +165,10 @@ func TestFindings(t *testing.T) {
 			},
 			"bad [] The data of member m3 differs from that of the others.\nbad [] The store has reached its quota and accepts no new data.",
 		},
+		{
+			func(c *cluster) { c[0].rows = map[string][]byte{alarm.Alarm{Kind: alarm.Corrupt}.Row(): nil} },
+			"bad [] The members' data differs, and no majority agrees.",
+		},
 	} {
 		all := newCluster()
 		c.change(all)

@@ -219,13 +219,16 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			Advice: "Delete keys or raise the quota. Then compact the store, and run \"etcdctl alarm disarm\".",
 		}
 		switch {
+		case a.Kind == alarm.Corrupt && a.Member == 0:
+			f.What = "The members' data differs, and no majority agrees."
+			f.Advice = "Delete nothing. Start all members, and compare their hashes with \"etcdctl endpoint hashkv\"."
 		case a.Kind == alarm.Corrupt:
 			name := member.FormatID(a.Member)
 			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {
 				name = c.Members[i].Name
 			}
 			f.What = "The data of member " + name + " differs from that of the others."
-			f.Advice = "Remove the member, add it again with an empty data directory, and run etcdctl alarm disarm."
+			f.Advice = "Remove the member, and run \"etcdctl alarm disarm\". Then add it again as a new member."
 		case a.Group != "":
 			f.What = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
 		}

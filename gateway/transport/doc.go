@@ -63,8 +63,8 @@
 //  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
 //     running, the server stops reading from the connection.
 //  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
-//     this limit is reset. Any message may fill its stream's window, but only 64 messages at a time may be
-//     larger than the window.
+//     this limit is reset. Any message may fill its stream's window. Larger messages take turns: at most 64
+//     at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
 //  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a call is already running and cannot
 //     be repeated, its answer is queued even when the budget is full. Once a budget's usage reaches 256 MiB,
 //     the server replaces long answers with an error. Each stream queues one message. When all streams together

@@ -92,7 +92,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Member {{ $labels.server_id }} differs from the others."
-          description: Everything but reads that allow it is refused. Replace that member, see docs/operations/replace-member.md, and disarm the alarm.
+          description: Writes are refused. Follow "Comparing the members" in docs/configuration.md. Member 0 means that no majority agrees; in that case delete nothing.
       - alert: PebbledashCertificateExpires
         expr: pebbledash_serving_certificate_expiration_timestamp_seconds{job="pebbledash"} - time() < 7 * 24 * 3600
         for: 10m

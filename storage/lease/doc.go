@@ -14,8 +14,8 @@
 //  1. A lease lives for at least its TTL after its grant or its last acknowledged renewal, across
 //     any changes of leader. A new primary gives every lease the time left at its last checkpoint,
 //     or else its full TTL, plus an extension.
-//  2. A lease that [Lessor.Expired] has returned is never renewed by this primary, because its
-//     revocation may already be in the log. A late renewal waits for the outcome.
+//  2. A lease that [Lessor.Expired] has returned is not renewed until the next Promote or the end of a Pause,
+//     because its revocation may already be in the log. A late renewal waits for the outcome.
 //  3. A checkpoint cannot undo a later renewal. A renewal waits for a checkpoint of its lease that
 //     is in flight, and requests a reset if a checkpoint exists or may exist.
 //  4. Leases expire only on the primary.

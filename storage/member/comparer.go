@@ -38,6 +38,9 @@ type Comparison struct {
 	Missing []uint64
 }
 
+// IsTie reports whether the members differ and no majority agrees. Any of them may then hold the correct data.
+func (c Comparison) IsTie() bool { return len(c.Different) > 0 && len(c.Different) == len(c.Compared) }
+
 // Compare compares checksums of the members' keys. The checksums cover every write acknowledged before the call, and
 // each member reads all its keys. An error means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {

@@ -48,12 +48,11 @@ func (r *recheck) note(a hashAnswer) {
 // compareLive compares the live keys of the members in ids, and adds the outcome to c. If c already shows that
 // a member differs from the majority, compareLive does nothing. The wait for answers times out after limit.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
-	isTie := len(c.Different) == len(c.Compared)
-	if len(c.Different) > 0 && !isTie || len(ids) == 0 {
+	if len(c.Different) > 0 && !c.IsTie() || len(ids) == 0 {
 		return c, nil
 	}
 	agreeing := c.Compared
-	if isTie { // To break the tie, compare the live keys of the tied members too, not only of the members in ids.
+	if c.IsTie() { // To break the tie, compare the live keys of the tied members too, not only of the members in ids.
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
@@ -78,7 +77,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	}
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
-	if isTie && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
+	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
 		return c, nil // A member has not answered, or the tied members differ only in old versions.
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

@@ -99,6 +99,7 @@ func TestCompare(t *testing.T) {
 	got, err = c.nodes[0].Compare(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, got.Compared, got.Different)
+	require.True(t, got.IsTie())
 }
 
 // hangingCopies is a disk that hangs when the state is copied for a hash.

@@ -403,18 +403,33 @@ func (j *memberServer) checkInitialCorruption() error {
 	if j.lifetime.Err() != nil {
 		return nil // the member was stopped during the comparison
 	}
+	if stopped := j.member.Err(); stopped != nil {
+		return stopped // For example, the member was removed during the comparison.
+	}
 	if err != nil {
 		return fmt.Errorf("cannot compare this member's data with the other members (--feature-gates=InitialCorruptCheck=true): %w", err)
 	}
-	self := j.member.Status().MemberID
-	if slices.Contains(c.Different, self) {
-		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
-			"and add it again with an empty data directory", member.FormatID(self), c.Revision)
+	if err := corruptionError(c, j.member.Status().MemberID); err != nil {
+		return err
 	}
 	j.env.Logger.Info("this member's data was compared with the other members", "revision", c.Revision,
 		"members", len(c.Compared), "missing", len(c.Missing))
 	if err := j.member.ReleaseLeases(j.lifetime); j.lifetime.Err() == nil {
 		return err
+	}
+	return nil
+}
+
+// corruptionError returns an error if the comparison forbids the member self to serve.
+func corruptionError(c member.Comparison, self uint64) error {
+	switch {
+	case c.IsTie():
+		return fmt.Errorf("the members' data differs at revision %d, and no majority agrees; do not delete this member's "+
+			"data, because it may be correct: start all members, or start this one with "+
+			"--feature-gates=InitialCorruptCheck=false", c.Revision)
+	case slices.Contains(c.Different, self):
+		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
+			"and add it again with an empty data directory", member.FormatID(self), c.Revision)
 	}
 	return nil
 }

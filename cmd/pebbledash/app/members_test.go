@@ -27,6 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/ports"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // process is a member that runs within the test.
@@ -178,6 +179,15 @@ func TestInitialCorruptCheck(t *testing.T) {
 		}
 		require.ErrorIs(t, execute(t.Context(), run, args, nil, io.Discard, io.Discard), stopped)
 	})
+}
+
+// A member is told to discard its data only if a majority contradicts it.
+func TestCorruptionError(t *testing.T) {
+	outvoted := member.Comparison{Compared: []uint64{1, 2, 3}, Different: []uint64{1}}
+	require.ErrorContains(t, corruptionError(outvoted, 1), "remove the member")
+	require.NoError(t, corruptionError(outvoted, 2))
+	tie := member.Comparison{Compared: []uint64{1, 2}, Different: []uint64{1, 2}}
+	require.ErrorContains(t, corruptionError(tie, 1), "do not delete")
 }
 
 // One address serves gRPC and HTTP clients, both with and without TLS.
