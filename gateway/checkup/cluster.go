@@ -221,14 +221,14 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 		switch {
 		case a.Kind == alarm.Corrupt && a.Member == 0:
 			f.What = "The members' data differs, and no majority agrees."
-			f.Advice = "Delete nothing. Start all members, and compare their hashes with \"etcdctl endpoint hashkv\"."
+			f.Advice = "Delete nothing, and save a snapshot of each running member. Then see \"Comparing the members\" in docs/configuration.md."
 		case a.Kind == alarm.Corrupt:
 			name := member.FormatID(a.Member)
 			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {
 				name = c.Members[i].Name
 			}
 			f.What = "The data of member " + name + " differs from that of the others."
-			f.Advice = "Remove the member, and run \"etcdctl alarm disarm\". Then add it again as a new member."
+			f.Advice = "Remove every member whose data differs, and run \"etcdctl alarm disarm\". Then add them again as new members."
 		case a.Group != "":
 			f.What = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
 		}
