@@ -114,25 +114,30 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	if err != nil || rev < 1 {
 		return nil, missing
 	}
-	q := query{namespace: request.NamespaceValue(ctx), name: name[first+1 : last], to: member.Moment{Revision: rev}, limit: pageVersions}
-	q.from.Revision = rev - 1 // Also read the previous version, to compute the changes.
-	// Try the name as an exact stored name first. setResource would mistake the "v2" in a group such as
-	// v2.example.com for an API version.
-	if exact, err := objects.PathOfStored(name[:first]); err == nil && strings.Contains(exact, "/") {
-		q.path = exact
-	} else if err := q.setResource(name[:first]); err != nil {
-		return nil, missing
+	// The "v2" in gadgets.v2.example.com may be an API version, as for kubectl, or a part of the group. Try both.
+	asKubectl, _ := route.PathOf(objects.Resource(name[:first]))
+	asStored, _ := objects.PathOfStored(name[:first])
+	paths := []string{asKubectl}
+	if asStored != asKubectl && strings.Contains(asStored, "/") {
+		paths = append(paths, asStored)
 	}
-	list, err := s.read(ctx, &q)
-	if errors.Is(err, mvcc.ErrFutureRevision) {
-		return nil, missing
-	}
-	if err != nil {
-		return nil, asStatus(err)
-	}
-	for i := range list.Items {
-		if v := &list.Items[i]; v.Revision == rev {
-			return v, nil
+	for _, path := range paths {
+		if path == "" {
+			continue // The name is invalid in this reading.
+		}
+		q := query{path: path, namespace: request.NamespaceValue(ctx), name: name[first+1 : last], limit: pageVersions}
+		q.from.Revision, q.to.Revision = rev-1, rev // Also read the previous version, to compute the changes.
+		list, err := s.read(ctx, &q)
+		if errors.Is(err, mvcc.ErrFutureRevision) {
+			return nil, missing
+		}
+		if err != nil {
+			return nil, asStatus(err)
+		}
+		for i := range list.Items {
+			if v := &list.Items[i]; v.Revision == rev {
+				return v, nil
+			}
 		}
 	}
 	return nil, missing

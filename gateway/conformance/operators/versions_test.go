@@ -205,4 +205,8 @@ func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
 	const name = "gadgets.v2.io:g:2"
 	require.Contains(t, kubectl(t, api, "get", "ov", "-n", "one"), name)
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", name, "-o", "jsonpath={.change}"))
+
+	// A name may also contain a real API version, as in kubectl.
+	put(t, c, "/registry/example.com/widgets/one/w", settings("one", "w", "red"))
+	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", "widgets.v1.example.com:w:3", "-o", "jsonpath={.change}"))
 }
