@@ -39,13 +39,43 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
-// the other members, as listed by Log.OtherReplicas. All entries in the log become committed.
+// Tail describes the end of a log.
+type Tail struct {
+	// Committed is the index up to which the entries are known to be committed.
+	Committed uint64
+	// Last is the index of the last entry.
+	Last uint64
+	// Epoch is the epoch of the newest fence, committed or not.
+	Epoch uint64
+}
+
+// Tail describes the end of the log. It must be called after OtherReplicas, and before the group is opened.
+func (l *Log) Tail(store *mvcc.Store) (Tail, error) {
+	applied := store.Applied()
+	l.mu.Lock()
+	t := Tail{Committed: min(max(l.hard.GetCommit(), applied.Index), l.last), Last: l.last, Epoch: applied.Epoch}
+	l.mu.Unlock()
+	var bad error
+	_, err := l.readEntries(applied.Index+1, t.Last+1, func(e *raftpb.Entry) (done bool) {
+		if e.GetType() == raftpb.EntryNormal && isFence(e.GetData()) {
+			var fence entry
+			fence, bad = decodeEntry(e.GetData())
+			t.Epoch = max(t.Epoch, fence.epoch)
+		}
+		return bad != nil
+	})
+	return t, errors.Join(err, bad)
+}
+
+// MakeSole durably makes the given member the only replica of the group. It commits the entries up to the index last,
+// and discards any later ones. It then appends configuration changes that remove the other members, as listed by
+// Log.OtherReplicas.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
-func (l *Log) MakeSole(member uint64, others []uint64) error {
+// REQUIRES: last is at least Tail.Committed.
+func (l *Log) MakeSole(member uint64, others []uint64, last uint64) error {
 	l.mu.Lock()
-	last, term := l.last, l.hard.GetTerm()+1
+	term := l.hard.GetTerm() + 1
 	l.mu.Unlock()
 	// First make member a voter. It may be a learner, and the removals below must not leave the group without a
 	// voter.
@@ -64,7 +94,6 @@ func (l *Log) MakeSole(member uint64, others []uint64) error {
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
 		})
 	}
-	// Without the other members, there is no way to tell which entries were committed. So commit them all.
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {

@@ -8,8 +8,7 @@ import (
 )
 
 // forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. Uncommitted entries are kept. The sequencer later completes unfinished multi-group changes, as after any
-// failure.
+// log. The sequencer later completes unfinished multi-group changes, as after any failure.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -33,11 +32,14 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
+	keep, err := be.entriesToKeep()
+	if err != nil {
+		return err
+	}
 	// Refuse if a group has applied a multi-group change that is not yet in core's log. This happens if the group
 	// has received a snapshot that is newer than this member's replica of core.
-	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
-		if r.store.Applied().Completed > last {
+		if r.store.Applied().Completed > keep[0] {
 			return errHalfRestored
 		}
 	}
@@ -50,7 +52,11 @@ func (be *backend) forceNewCluster() error {
 		if len(others[i]) == 0 {
 			continue
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i]); err != nil {
+		if last, _ := r.log.LastIndex(); last > keep[i] {
+			be.cfg.Logger.Warn("discarding the uncommitted entries of a raft group that has missed a leader change",
+				"group", r.name, "entries", last-keep[i])
+		}
+		if err := r.log.MakeSole(be.id.MemberID, others[i], keep[i]); err != nil {
 			return err
 		}
 	}
@@ -58,6 +64,30 @@ func (be *backend) forceNewCluster() error {
 		"start; to bring the other members back, delete their data directories, add them to the cluster again, and " +
 		"only then start them")
 	return nil
+}
+
+// entriesToKeep returns, for each replica, the index of the last log entry that --force-new-cluster keeps.
+//
+// Entries that are not known to be committed are usually kept, because they may have been acknowledged. The
+// exception is a group that has missed the newest epoch. The sequencer of that epoch may have reused the revisions
+// of these entries in other groups.
+func (be *backend) entriesToKeep() ([]uint64, error) {
+	tails := make([]group.Tail, len(be.replicas))
+	var newest uint64
+	for i, r := range be.replicas {
+		var err error
+		if tails[i], err = r.log.Tail(r.store); err != nil {
+			return nil, err
+		}
+		newest = max(newest, tails[i].Epoch)
+	}
+	keep := make([]uint64, len(tails))
+	for i, t := range tails {
+		if keep[i] = t.Last; t.Epoch < newest {
+			keep[i] = t.Committed
+		}
+	}
+	return keep, nil
 }
 
 // mayBeOfOldCluster reports whether a peer may belong to the cluster that this member was in before
