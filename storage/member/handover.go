@@ -180,8 +180,16 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
 	}
-	for _, id := range ho.candidates(ctx) {
-		if ho.canBeSequencer(ctx, id) {
+	candidates := ho.candidates(ctx)
+	for i, id := range candidates {
+		limit := handOverLimit
+		if i < len(candidates)-1 {
+			limit /= 3 // This candidate may be frozen. Leave time for the next one.
+		}
+		asking, cancel := context.WithTimeout(ctx, limit)
+		ready := ho.canBeSequencer(asking, id)
+		cancel()
+		if ready {
 			return id
 		}
 	}

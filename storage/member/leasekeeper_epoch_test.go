@@ -32,7 +32,7 @@ func TestExpiryEndsWithItsEpoch(t *testing.T) {
 
 // A deposed sequencer does not know the leases that its successor has granted. It must not report them as gone.
 func TestRenewAtDeposedSequencer(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	deposed := c.leader()
 	other, id := c.except(deposed)[0], deposed.id()
 	deposed.put("k", "v") // Wait until the epoch has begun.

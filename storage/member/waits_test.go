@@ -1,6 +1,7 @@
 package member_test
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"slices"
@@ -83,12 +84,12 @@ func (c hostConn) Close() error {
 	return c.Conn.Close()
 }
 
-// onHosts starts a cluster of three members that can be paused. The cluster has a long election timeout.
-func onHosts(t *testing.T) (*cluster, map[string]*host) {
+// onHosts starts a cluster of three members that can be paused. setTimeouts should set a long election timeout.
+func onHosts(t *testing.T, setTimeouts func(*member.Config)) (*cluster, map[string]*host) {
 	t.Helper()
 	hosts := map[string]*host{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
-		steady(cfg)
+		setTimeouts(cfg)
 		h := &host{Listener: cfg.PeerListeners[0], tick: cfg.TickInterval}
 		cfg.PeerListeners, cfg.Clock, hosts[cfg.Name] = []net.Listener{h}, h, h
 	})
@@ -104,10 +105,28 @@ func (c *cluster) except(n *node) []*node {
 	return slices.DeleteFunc(slices.Clone(c.nodes), func(other *node) bool { return other == n })
 }
 
+// A stopping leader hands over to the healthy follower, even if it asks a frozen follower first.
+func TestHandOverWithFrozenFollower(t *testing.T) {
+	// An election timeout of 6 s exceeds the time limit of the handover.
+	c, hosts := onHosts(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
+	leader := c.leader()
+	leader.awaitPublished()
+	followers := c.except(leader)
+	// The leader asks followers with equal logs in the order of their IDs.
+	slices.SortFunc(followers, func(a, b *node) int { return cmp.Compare(a.id(), b.id()) })
+	frozen, healthy := followers[0], followers[1]
+	c.eventually(func() bool { return frozen.Groups()[0].Applied == leader.Groups()[0].Applied }, "the follower lags")
+	c.same()
+	term := healthy.Term()
+	hosts[frozen.name].pause(t)
+	leader.close()
+	require.Greater(t, healthy.Term(), term, "no election took place")
+}
+
 // TestVanishedLeader: requests wait for the next leader. They do not wait until the connection to the old leader
 // times out.
 func TestVanishedLeader(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	asker, id := c.except(leader)[0], leader.id()
 	put := func(key string) error {
@@ -167,7 +186,7 @@ func TestAllLeadsMoveBeforeTheStop(t *testing.T) {
 
 // TestFailedChangeStaysUndone: a membership change whose caller has given up does not happen later.
 func TestFailedChangeStaysUndone(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	add := func(within time.Duration) {
 		ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -208,7 +227,7 @@ func TestChangeInTheLogTimesOut(t *testing.T) {
 // TestSilentSuccessor checks that a leadership transfer to a silent member is refused. The silent member must not keep
 // the leader from stopping.
 func TestSilentSuccessor(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	others := c.except(leader)
 	hosts[others[0].name].pause(t)
@@ -229,7 +248,7 @@ func TestNoLeadForLeavingMember(t *testing.T) {
 // TestStrangerIsLoggedOnce runs a member of another cluster at a member's address. Both sides keep reconnecting,
 // but each logs the refusal only once.
 func TestStrangerIsLoggedOnce(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
 	// Wait until all members know each other's client URLs. Otherwise the member that the stranger replaces might
@@ -272,7 +291,7 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 
 // TestJoinOfASilentCluster checks that a joining member gives up if no member of the cluster responds.
 func TestJoinOfASilentCluster(t *testing.T) {
-	c, hosts := onHosts(t)
+	c, hosts := onHosts(t, steady)
 	for _, h := range hosts {
 		h.pause(t)
 	}
