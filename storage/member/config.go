@@ -181,7 +181,7 @@ func (c *Config) electionTimeout() time.Duration {
 }
 
 func (c *Config) dialConfig() peer.DialConfig {
-	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, AskTimeout: c.dialTimeout()}
+	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout()}
 }
 
 // dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout, which

@@ -275,13 +275,12 @@ func (m *Member) openPeers() error {
 	}
 	m.network.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.onAnswers,
-		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Origin: m.cfg.dialConfig(),
+		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
 		// Tolerate a silent member for as long as a raft follower may wait for its leader, which is two election
 		// timeouts.
-		MaxSilence:  2 * m.cfg.electionTimeout(),
-		DialTimeout: m.cfg.dialTimeout(),
+		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 	return nil
 }

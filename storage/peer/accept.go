@@ -35,7 +35,7 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.MaxSendMsgSize(maxMessageBytes),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(maxHeaderBytes),
-		grpc.ConnectionTimeout(t.cfg.DialTimeout),
+		grpc.ConnectionTimeout(t.cfg.Dial.Timeout),
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(ioBuffer),
@@ -152,7 +152,7 @@ func rawConn(ctx context.Context) net.Conn {
 // returns an error if the stream breaks or the greeting is malformed.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
-	timer := t.clock.NewTimer(t.cfg.DialTimeout)
+	timer := t.clock.NewTimer(t.cfg.Dial.Timeout)
 	go func() {
 		select {
 		case <-timer.C():

@@ -15,8 +15,9 @@ import (
 
 // Ask makes an anonymous call: the receiving Handler sees 0 as the sender. Ask tries the URLs in order until a member
 // accepts the call. It returns the same errors as Transport.Call.
-func Ask(ctx context.Context, urls []string, origin DialConfig, method byte, payload []byte) ([]byte, error) {
-	d := dialer{origin: origin, timeout: cmp.Or(origin.AskTimeout, defaultDialTimeout), clock: clock.Real{}, buffers: new(bufferpool.Pool)}
+func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payload []byte) ([]byte, error) {
+	cfg.Timeout = cmp.Or(cfg.Timeout, defaultDialTimeout)
+	d := dialer{cfg: cfg, clock: clock.Real{}, buffers: new(bufferpool.Pool)}
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
 	}
@@ -56,7 +57,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
-	timer := d.clock.NewTimer(d.timeout)
+	timer := d.clock.NewTimer(d.cfg.Timeout)
 	defer timer.Stop()
 	go func() {
 		select {
@@ -67,7 +68,7 @@ func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	}()
 	err := l.cc.Invoke(bounded, pingMethod, &message{}, &message{})
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("peer: no answer in %v", d.timeout)
+		return fmt.Errorf("peer: no answer in %v", d.cfg.Timeout)
 	}
 	return orContext(ctx, err)
 }

@@ -40,14 +40,14 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive already detects when an accepted connection is dead.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the member to call back, and waits at most DialTimeout. It returns a stream for the given gRPC
+// askForCallback asks the member to call back, and waits at most the dial timeout. It returns a stream for the given gRPC
 // method, with the greetings already exchanged. The stream ends when ctx ends.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
 		return nil, errNoCallback
 	}
-	limit, cancel := context.WithTimeout(ctx, p.t.cfg.DialTimeout)
+	limit, cancel := context.WithTimeout(ctx, p.t.cfg.Dial.Timeout)
 	defer cancel()
 	var c *callback
 	select {
@@ -85,7 +85,7 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
 	}
-	limit, cancel := context.WithTimeout(st.Context(), t.cfg.DialTimeout)
+	limit, cancel := context.WithTimeout(st.Context(), t.cfg.Dial.Timeout)
 	defer cancel()
 	released := make(chan struct{})
 	select {

@@ -14,7 +14,7 @@ import (
 // oneWay connects two members. Member a cannot dial member b. Member b dials member a through the proxy p.
 func oneWay(t *testing.T, h *handler, change ...func(*peer.Config)) (a, b *node, p *proxy) {
 	t.Helper()
-	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence = patience, time.Hour }
+	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence = patience, time.Hour }
 	a, b = start(t, 1, &handler{}, append(change, unhurried)...), start(t, 2, h, unhurried)
 	p = newProxy(t, a)
 	a.SetPeer(2, []string{"unix://nowhere:1"})
@@ -75,7 +75,7 @@ func TestBrokenCallbackIsNotLost(t *testing.T) {
 // Member a does not know b's URLs at first, and reaches b through a callback. So a has never failed to dial b.
 // Once a learns the URLs, it must notice without delay when b stops.
 func TestUnknownPeer(t *testing.T) {
-	unhurried := func(c *peer.Config) { c.DialTimeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
+	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
 	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})
 	a.SetPeer(3, []string{"unix://nowhere:1"})
 	b.SetPeer(1, []string{a.url})

@@ -49,8 +49,8 @@ type DialConfig struct {
 	TLS func() *tls.Config
 	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
 	Addr netip.Addr
-	// AskTimeout is the Ask function's timeout for connecting to one URL. The default is 2 s.
-	AskTimeout time.Duration
+	// Timeout limits the time to connect to one URL and exchange greetings. The default is 2 s.
+	Timeout time.Duration
 }
 
 // canReach reports whether c.Addr is set and can be the source address of a connection to host. It returns
@@ -62,8 +62,7 @@ func (c DialConfig) canReach(host string) bool {
 
 // dialer opens links.
 type dialer struct {
-	origin  DialConfig
-	timeout time.Duration
+	cfg     DialConfig
 	clock   clock.Clock
 	buffers *bufferpool.Pool
 }
@@ -121,8 +120,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	case address == "" || network == "tcp" && u.Port() == "":
 		return nil, fmt.Errorf("peer: the URL %q has no host and port", rawURL)
 	case u.Scheme == "http" || u.Scheme == "unix":
-	case secure && d.origin.TLS != nil:
-		config = d.origin.TLS()
+	case secure && d.cfg.TLS != nil:
+		config = d.cfg.TLS()
 		if config.ServerName == "" {
 			config.ServerName, _, _ = strings.Cut(u.Hostname(), "%") // without an IPv6 zone
 		}
@@ -142,8 +141,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			return nil, errClosed
 		}
 		var nd net.Dialer
-		if network == "tcp" && d.origin.canReach(u.Hostname()) {
-			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.origin.Addr, 0))
+		if network == "tcp" && d.cfg.canReach(u.Hostname()) {
+			nd.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(d.cfg.Addr, 0))
 		}
 		c, err := nd.DialContext(ctx, network, address)
 		if err != nil {
@@ -173,7 +172,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(0),
 		// Without a backoff, gRPC would redial in a tight loop until the link is closed.
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d.timeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d.cfg.Timeout}),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithReadBufferSize(ioBuffer),
@@ -214,7 +213,7 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 	}
 	ctx, l.cancel = context.WithCancel(ctx)
 	done := make(chan struct{})
-	timer := d.clock.NewTimer(d.timeout)
+	timer := d.clock.NewTimer(d.cfg.Timeout)
 	go func() {
 		select {
 		case <-timer.C():
@@ -225,7 +224,7 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 	s, err := d.exchange(ctx, l, method, h)
 	close(done)
 	if !timer.Stop() && !errors.As(err, new(*refusedError)) {
-		err = fmt.Errorf("peer: %s did not answer the handshake within %v", url, d.timeout)
+		err = fmt.Errorf("peer: %s did not answer the handshake within %v", url, d.cfg.Timeout)
 	}
 	if err != nil {
 		l.close()

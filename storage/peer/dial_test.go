@@ -15,7 +15,7 @@ import (
 // The zone of an IPv6 address must not break gRPC's target, and is not part of the name in a certificate.
 func TestURLWithZone(t *testing.T) {
 	config := &tls.Config{}
-	d := dialer{buffers: new(bufferpool.Pool), origin: DialConfig{TLS: func() *tls.Config { return config }}}
+	d := dialer{buffers: new(bufferpool.Pool), cfg: DialConfig{TLS: func() *tls.Config { return config }}}
 	l, err := d.open("https://[::1%25lo]:2380")
 	require.NoError(t, err)
 	l.close()
@@ -26,6 +26,6 @@ func TestURLWithZone(t *testing.T) {
 func TestSourceOfOtherIPVersion(t *testing.T) {
 	closed, err := ports.Free(1)
 	require.NoError(t, err)
-	_, err = Ask(t.Context(), []string{"http://" + closed[0]}, DialConfig{Addr: netip.IPv6Loopback(), AskTimeout: time.Minute}, 0, nil)
+	_, err = Ask(t.Context(), []string{"http://" + closed[0]}, DialConfig{Addr: netip.IPv6Loopback(), Timeout: time.Minute}, 0, nil)
 	require.ErrorContains(t, err, "connection refused")
 }

@@ -118,7 +118,7 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 		ClusterID: cluster, MemberID: id, Handler: h, Listeners: []net.Listener{l}, Registerer: reg,
 		Logger: slog.New(slog.DiscardHandler),
 		// A busy machine can exceed the default dial timeout, and a failed dial for a snapshot is not retried.
-		DialTimeout: patience / 2,
+		Dial: peer.DialConfig{Timeout: patience / 2},
 	}
 	for _, f := range change {
 		f(&cfg)

@@ -58,7 +58,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	s := sink{make(chan error, 1)}
 	tr := New(Config{
 		ClusterID: 1, MemberID: 2, Handler: s, Listeners: []net.Listener{l},
-		DialTimeout: greetedWithin, MaxCalls: 2,
+		Dial: DialConfig{Timeout: greetedWithin}, MaxCalls: 2,
 	})
 	served := make(chan error, 1)
 	go func() { served <- tr.Serve() }()
@@ -241,7 +241,7 @@ func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 func TestCallbackIsForOneMember(t *testing.T) {
 	r := newRogue(t, time.Minute)
 	r.other.SetPeer(7, nil)
-	caller := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, DialTimeout: time.Minute})
+	caller := New(Config{ClusterID: 1, MemberID: 7, Handler: sink{}, Dial: DialConfig{Timeout: time.Minute}})
 	defer caller.Close()
 	for _, method := range []string{talkMethod, snapshotMethod} {
 		newPeer(caller, 2, []string{r.url}).callBack()

@@ -76,13 +76,11 @@ type Config struct {
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
-	Origin     DialConfig
+	Dial       DialConfig
 	Logger     *slog.Logger
 	Clock      clock.Clock
 	Registerer prometheus.Registerer
 
-	// DialTimeout limits the time to connect to a member and exchange greetings.
-	DialTimeout time.Duration
 	// RedialMin and RedialMax bound the pause between two attempts to connect. The pause doubles after each failed
 	// attempt.
 	RedialMin, RedialMax time.Duration
@@ -136,7 +134,7 @@ const (
 func (c Config) withDefaults() Config {
 	setDefault(&c.Clock, clock.Clock(clock.Real{}))
 	setDefault(&c.Logger, slog.New(slog.DiscardHandler))
-	setDefault(&c.DialTimeout, defaultDialTimeout)
+	setDefault(&c.Dial.Timeout, defaultDialTimeout)
 	setDefault(&c.RedialMin, defaultRedialMin)
 	setDefault(&c.RedialMax, max(c.RedialMin, defaultRedialMax))
 	setDefault(&c.PingInterval, defaultPingInterval)
@@ -222,7 +220,7 @@ func New(cfg Config) *Transport {
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(&map[uint64]*peer{})
-	t.dialer = dialer{origin: cfg.Origin, timeout: cfg.DialTimeout, clock: t.clock, buffers: &t.buffers}
+	t.dialer = dialer{cfg: cfg.Dial, clock: t.clock, buffers: &t.buffers}
 	t.metrics = newMetrics(cfg.Registerer, t)
 	t.grpc = t.newServer()
 	return t

@@ -29,7 +29,7 @@ func secure(tb testing.TB) func(*peer.Config) {
 	server, client := certificate(tb)
 	return func(c *peer.Config) {
 		c.Listeners[0] = tls.NewListener(c.Listeners[0], server)
-		c.Origin.TLS = client.Clone
+		c.Dial.TLS = client.Clone
 	}
 }
 
@@ -394,7 +394,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 
 // TestOtherURLs connects to a member with several unusable URLs, and then changes its URLs.
 func TestOtherURLs(t *testing.T) {
-	a := start(t, 1, &handler{}, func(c *peer.Config) { c.DialTimeout = 50 * time.Millisecond })
+	a := start(t, 1, &handler{}, func(c *peer.Config) { c.Dial.Timeout = 50 * time.Millisecond })
 	moved := make(chan string, 1)
 	b := start(t, 2, &handler{call: func(context.Context, uint64, byte, []byte) ([]byte, error) {
 		a.SetPeer(2, []string{<-moved})
@@ -437,7 +437,7 @@ func TestNoWelcome(t *testing.T) {
 		return nil
 	}})
 	defer close(release)
-	a := start(t, 1, &handler{}, func(c *peer.Config) { c.DialTimeout = 50 * time.Millisecond })
+	a := start(t, 1, &handler{}, func(c *peer.Config) { c.Dial.Timeout = 50 * time.Millisecond })
 	b := start(t, 2, &handler{})
 	a.SetPeer(2, []string{stuck.url, b.url})
 	a.expect(t, "connected 2")
@@ -538,7 +538,7 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 
 // TestStrangersAreLeftOut checks that connections that send nothing, or garbage, are closed.
 func TestStrangersAreLeftOut(t *testing.T) {
-	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = 300*time.Millisecond, 3 })
+	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = 300*time.Millisecond, 3 })
 	address := strings.TrimPrefix(b.url, "http://")
 	closed := func(say string) {
 		c, err := net.Dial("tcp", address) //nolint:noctx // Tests need no context.
@@ -568,7 +568,7 @@ func TestStrangersAreLeftOut(t *testing.T) {
 // TestSilentStrangersKeepNobodyOut checks that a member can connect even if silent clients have used up MaxConnections.
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	const most = 4
-	b := start(t, 2, &handler{}, func(c *peer.Config) { c.DialTimeout, c.MaxConnections = time.Hour, most })
+	b := start(t, 2, &handler{}, func(c *peer.Config) { c.Dial.Timeout, c.MaxConnections = time.Hour, most })
 	for range 3 * most {
 		c, err := net.Dial("tcp", strings.TrimPrefix(b.url, "http://")) //nolint:noctx // Tests need no context.
 		require.NoError(t, err)
