@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -22,6 +23,32 @@ func requireRefusal(t *testing.T, want, err error) {
 	t.Helper()
 	require.Equal(t, status.Code(want), status.Code(err), "%v", err)
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
+}
+
+// If the comparison after a compaction fails, it is repeated without waiting for another compaction.
+func TestCompactHashCheckIsRetried(t *testing.T) {
+	clk := clock.NewManual(time.Unix(0, 0))
+	store := newFakeStore()
+	store.leader.Store(fakeMember)
+	store.different, store.compareErrs = []uint64{fakeVoter}, make(chan error)
+	s, _ := serve(t, Config{Clock: clk, CompactHashCheckTime: time.Minute}, store)
+	store.changed = s.RecordsChanged
+	store.compacted.Store(1)
+	// answer lets time pass until the server compares the members, and makes that comparison return err.
+	answer := func(err error) {
+		require.Eventually(t, func() bool {
+			select {
+			case store.compareErrs <- err:
+				return true
+			default:
+				clk.Advance(time.Minute)
+				return false
+			}
+		}, time.Minute, time.Millisecond)
+	}
+	answer(group.ErrTimeout)
+	answer(nil)
+	require.Eventually(t, s.IsCorrupt, time.Minute, time.Millisecond)
 }
 
 // The periodic data check raises the CORRUPT alarm if a member's data differs. The alarm blocks writes at all

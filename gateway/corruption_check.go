@@ -10,12 +10,13 @@ import (
 
 // monitorCorruption periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
 // Only the leader compares. See Config.CorruptCheckTime.
-func (s *Server) monitorCorruption() {
+//
+// compacted is the compacted revision at the server's start.
+func (s *Server) monitorCorruption(compacted int64) {
 	always, stopAlways := s.tickEvery(s.cfg.CorruptCheckTime)
 	defer stopAlways()
 	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)
 	defer stopCompactions()
-	compacted := s.store.Compacted()
 	for {
 		select {
 		case <-s.stopping:
@@ -29,8 +30,9 @@ func (s *Server) monitorCorruption() {
 		if s.store.Leader() != s.headers.memberID {
 			continue
 		}
-		compacted = s.store.Compacted()
-		s.compareMembers(s.lifetime)
+		if now := s.store.Compacted(); s.compareMembers(s.lifetime) {
+			compacted = now
+		}
 	}
 }
 
@@ -43,14 +45,15 @@ func (s *Server) tickEvery(d time.Duration) (when <-chan time.Time, stop func())
 	return ticker.C(), ticker.Stop
 }
 
-func (s *Server) compareMembers(ctx context.Context) {
+// compareMembers compares the members' data once. It returns false if the comparison has failed.
+func (s *Server) compareMembers(ctx context.Context) bool {
 	began := s.clock.Now()
 	c, err := s.store.Compare(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
 			s.log.Warn("cannot compare the data of the members", slog.Any("error", err))
 		}
-		return
+		return false
 	}
 	s.log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
 		slog.Int("members", len(c.Compared)), slog.Int("missing", len(c.Missing)),
@@ -62,4 +65,5 @@ func (s *Server) compareMembers(ctx context.Context) {
 	for _, id := range suspects {
 		s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id})
 	}
+	return true
 }

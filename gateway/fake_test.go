@@ -63,6 +63,10 @@ type fakeStore struct {
 	different []uint64
 	// compared lists the members that Compare reports as compared.
 	compared []uint64
+	// compareErrs, if set, supplies the error of each call of Compare.
+	compareErrs chan error
+	// compacted is the result of Compacted.
+	compacted atomic.Int64
 
 	// changed is called after each change of records.
 	changed   func(table string)
@@ -153,7 +157,7 @@ func (f *fakeStore) ReadIndex(ctx context.Context) (int64, error) {
 
 func (f *fakeStore) Revision() int64  { return fakeRevision }
 func (f *fakeStore) Closed() int64    { return fakeRevision }
-func (f *fakeStore) Compacted() int64 { return 0 }
+func (f *fakeStore) Compacted() int64 { return f.compacted.Load() }
 
 func (f *fakeStore) Changes(context.Context, []byte, []byte, int64, int64, func(*mvccpb.Event) error) error {
 	return nil
@@ -289,8 +293,15 @@ func (f *fakeStore) Bytes() int64 { return f.bytes.Load() }
 
 func (f *fakeStore) GroupBytes(mvcc.GroupID) int64 { return f.bytes.Load() }
 
-func (f *fakeStore) Compare(context.Context) (member.Comparison, error) {
-	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared}, nil
+func (f *fakeStore) Compare(ctx context.Context) (_ member.Comparison, err error) {
+	if f.compareErrs != nil {
+		select {
+		case err = <-f.compareErrs:
+		case <-ctx.Done():
+			err = ctx.Err()
+		}
+	}
+	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared}, err
 }
 
 func (f *fakeStore) Records(table string) (int64, map[string][]byte, error) {

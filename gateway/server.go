@@ -148,7 +148,8 @@ func New(cfg Config, store Store) *Server {
 	s.initHTTP()
 	s.background.Go(s.monitorLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
-		s.background.Go(s.monitorCorruption)
+		compacted := store.Compacted()
+		s.background.Go(func() { s.monitorCorruption(compacted) })
 	}
 	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })
 	return s
