@@ -75,7 +75,22 @@ func isUnreachable(err error) bool {
 func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
 
 // cannotServe reports whether err concerns only one endpoint, so that another endpoint may succeed.
-func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) }
+func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) || isCorrupt(err) }
+
+func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
+
+// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. If onConnect returns this
+// error, First tries the next endpoint.
+func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
+	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+	defer cancel()
+	// The member checks the alarm before it validates a request. An empty request therefore reads nothing, and needs
+	// no permission.
+	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Serializable: true}); isCorrupt(err) {
+		return err
+	}
+	return nil
+}
 
 // first implements First. It calls greet on each new connection. It also returns the endpoints that refused the call
 // because they are learners.
@@ -98,8 +113,7 @@ func first(
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Try the next endpoint only if this endpoint is unreachable or a learner. Other errors, such as a bad
-		// password, would recur.
+		// Some errors, such as a bad password, would recur at the next endpoint.
 		if !cannotServe(err) || ctx.Err() != nil {
 			return nil, learners, err
 		}

@@ -20,13 +20,19 @@ import (
 // refusing starts a server that refuses the calls of the Auth service with err, and returns its address.
 func refusing(t *testing.T, err error) string {
 	t.Helper()
+	return serve(t, err, new(emptypb.Empty))
+}
+
+// serve starts a server, and returns its address. Calls of the Auth service fail with err. All others get the reply.
+func serve(t *testing.T, err error, reply any) string {
+	t.Helper()
 	l, failed := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, failed)
 	s := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		if method, _ := grpc.MethodFromServerStream(stream); strings.Contains(method, ".Auth/") {
 			return err
 		}
-		return stream.SendMsg(&emptypb.Empty{})
+		return stream.SendMsg(reply)
 	}))
 	go func() { _ = s.Serve(l) }()
 	t.Cleanup(s.Stop)
@@ -60,17 +66,8 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 
 // A response may be as large as a value, which --max-request-bytes can raise far above gRPC's default limit.
 func TestLargeResponse(t *testing.T) {
-	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	s := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
-		if method, _ := grpc.MethodFromServerStream(stream); strings.Contains(method, ".Auth/") {
-			return rpctypes.ErrGRPCAuthNotEnabled
-		}
-		return stream.SendMsg(wrapperspb.Bytes(make([]byte, 20<<20)))
-	}))
-	go func() { _ = s.Serve(l) }()
-	defer s.Stop()
-	cfg := dial.Config{Endpoints: []string{l.Addr().String()}, DialTimeout: time.Minute}
+	addr := serve(t, rpctypes.ErrGRPCAuthNotEnabled, wrapperspb.Bytes(make([]byte, 20<<20)))
+	cfg := dial.Config{Endpoints: []string{addr}, DialTimeout: time.Minute}
 	conn, err := dial.First(t.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
 		return conn.Invoke(ctx, "/test.Large/Get", new(emptypb.Empty), new(wrapperspb.BytesValue))
 	})

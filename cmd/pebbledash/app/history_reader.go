@@ -369,9 +369,9 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		return nil, err
 	}
 	cfg.AllowNoQuorum = a.serializable
-	a.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, _ *grpc.ClientConn) error {
+	a.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
 		a.ctx = ctx
-		return nil
+		return dial.CheckNotCorrupt(ctx, cfg, conn)
 	})
 	return a, err
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/rest"
@@ -89,6 +90,24 @@ func TestHistoryCommands(t *testing.T) {
 		}
 		return fmt.Sprintf("revision %d\n", revision)
 	})
+}
+
+// The commands skip an endpoint whose member is named by a CORRUPT alarm.
+func TestHistorySkipsCorruptMember(t *testing.T) {
+	_, corrupt := startSingle(t)
+	_, healthy := startSingle(t)
+	_, err := connect(t, nil, "http://"+healthy).Put(t.Context(), "/registry/configmaps/default/needle",
+		`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"needle","namespace":"default"}}`)
+	require.NoError(t, err)
+	_, err = pb.NewMaintenanceClient(connect(t, nil, "http://"+corrupt).ActiveConnection()).Alarm(t.Context(),
+		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_CORRUPT})
+	require.NoError(t, err)
+	for _, command := range []string{"history versions configmaps/needle", "find needle"} {
+		var out bytes.Buffer
+		require.NotZero(t, Main(t.Context(), words(command+" --endpoints="+corrupt), nil, &out, &out))
+		require.Contains(t, out.String(), "corrupt")
+		require.Zero(t, Main(t.Context(), words(command+" --endpoints="+corrupt+","+healthy), nil, &out, &out), out.String())
+	}
 }
 
 // If an object has aged out of the history, the commands report where the history begins.

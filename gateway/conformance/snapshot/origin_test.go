@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
@@ -152,7 +153,8 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 }
 
 // TestCorruptCheckSeesDifferentRestores restores one of three members from a different backup. The corruption check
-// must raise an alarm for that member, even though its compacted revision differs from that of the others.
+// must raise an alarm for that member, even though its compacted revision differs from that of the others. The
+// recovery steps in docs/configuration.md must then repair the cluster.
 func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -179,11 +181,14 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			waitForText(t, members[2].LogPath(), readyText)
 			odd, err := client(t, ps[2].client, "").Status(t.Context(), ps[2].client)
 			require.NoError(t, err)
-			for _, s := range members {
-				require.NoError(t, s.Kill())
-				require.NoError(t, os.Remove(s.LogPath()))
+			restart := func(args ...string) {
+				for _, s := range members {
+					require.NoError(t, s.Kill())
+					require.NoError(t, os.Remove(s.LogPath()))
+				}
+				members = startInOrder(b.pebbledash, args...)
 			}
-			startInOrder(b.pebbledash, "--corrupt-check-time=200ms")
+			restart("--corrupt-check-time=200ms")
 			c := client(t, ps[0].client, "")
 			require.Eventually(t, func() bool {
 				list, err := c.AlarmList(t.Context())
@@ -191,6 +196,28 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 					return a.Alarm == pb.AlarmType_CORRUPT && a.MemberID == odd.Header.MemberId
 				})
 			}, patience, 50*time.Millisecond)
+
+			// Turn the check off, so that no comparison that began before the removal raises the alarm again.
+			restart("--strict-reconfig-check=false")
+			c = client(t, ps[0].client, "")
+			_, err = c.Put(t.Context(), "k", "v")
+			require.ErrorIs(t, err, rpctypes.ErrCorrupt)
+			_, err = c.MemberRemove(t.Context(), odd.Header.MemberId)
+			require.NoError(t, err)
+			_ = members[2].Kill() // A removed member may have exited already.
+			_, err = c.AlarmDisarm(t.Context(), &clientv3.AlarmMember{})
+			require.NoError(t, err)
+			_, err = c.MemberAdd(t.Context(), []string{ps[2].peer})
+			require.NoError(t, err)
+			added := begin(t, b.pebbledash, filepath.Join(t.TempDir(), "data"), ps, 2, "--initial-cluster-state=existing")
+			waitForText(t, added.LogPath(), readyText)
+			_, err = c.Put(t.Context(), "k", "v")
+			require.NoError(t, err)
+			want, err := c.Get(t.Context(), "", clientv3.WithPrefix())
+			require.NoError(t, err)
+			got, err := client(t, ps[2].client, "").Get(t.Context(), "", clientv3.WithPrefix())
+			require.NoError(t, err)
+			require.Equal(t, fmt.Sprint(want.Kvs), fmt.Sprint(got.Kvs))
 		})
 	}
 }
