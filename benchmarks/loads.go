@@ -92,8 +92,10 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 			if err != nil {
 				return fmt.Errorf("%s at %s: %w", load.Name, shape, err)
 			}
-			if now, err := server.Leader(ctx); err != nil || now != leader {
-				return errors.Join(fmt.Errorf("%s at %s: the leader has changed", load.Name, shape), err)
+			if now, err := server.Leader(ctx); err != nil {
+				return fmt.Errorf("%s at %s: cannot find the leader: %w", load.Name, shape, err)
+			} else if now != leader {
+				return fmt.Errorf("%s at %s: the leader has changed", load.Name, shape)
 			}
 			t.add(loadSheet(t.plan, load), shape.String(), s)
 			if load.Writes {

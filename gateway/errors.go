@@ -21,13 +21,13 @@ import (
 var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see the server's log")
 
 // errAnswerTooLong is returned for a request whose answer exceeds a size limit.
-var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large: a write that is "+
-	"forwarded to the leader can return at most 64 MiB of keys and values; nothing was changed; send the request "+
+var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large, so nothing was "+
+	"changed: a write sent to a follower can return at most 64 MiB of keys and values; send the request "+
 	"directly to the leader, or request fewer keys")
 
 // errMirroring is returned for a write during a migration. Prefer Server.errMigrating, which also names the cluster
 // being migrated.
-var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; other writes are refused until it ends")
+var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; client writes are refused until it ends")
 
 // A translation maps a sentinel error of the storage packages to etcd's gRPC error.
 type translation struct{ storage, grpc error }

@@ -99,7 +99,7 @@ func (p *plan) check(f *flag.FlagSet) error {
 	case p.nodes < 1 || p.nodes > 1000 || p.pods < 1 || p.turns < 1 || p.rate <= 0:
 		return errors.New("-nodes, -pods, -turns and -rate must be positive, and -nodes at most 1000")
 	case p.pods > p.nodes*podsPerNode:
-		return fmt.Errorf("%d pods exceed the limit of %d per node", p.pods, podsPerNode)
+		return fmt.Errorf("-pods=%d is too many for -nodes: each node can run at most %d pods", p.pods, podsPerNode)
 	case p.members != 1 && p.members != 3:
 		return errors.New("-members must be 1 or 3")
 	case p.during != "" && op.members == 0:

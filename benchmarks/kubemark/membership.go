@@ -64,7 +64,7 @@ func (s *store) memberID(ctx context.Context, endpoints []string, matches func(n
 			return strconv.FormatUint(m.ID, 16), nil
 		}
 	}
-	return "", fmt.Errorf("no such member: %s", out)
+	return "", fmt.Errorf("no matching member in the member list: %s", out)
 }
 
 func (s *store) removeMember(ctx context.Context, endpoints []string, name string) error {

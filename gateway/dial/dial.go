@@ -141,7 +141,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	case scheme != "" && scheme != "http" && scheme != "unix":
 		return nil, fmt.Errorf("endpoint %q has an unsupported scheme; use host:port, or a URL with the scheme http, https, unix or unixs", endpoint)
 	case cfg.TLS != nil:
-		return nil, fmt.Errorf("endpoint %q does not use TLS, but certificates are given: use https://", endpoint)
+		return nil, fmt.Errorf("endpoint %q does not use TLS, but certificates are given: use https:// or unixs://", endpoint)
 	}
 	target := "passthrough:///" + address
 	if strings.HasPrefix(scheme, "unix") {

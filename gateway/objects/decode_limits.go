@@ -30,7 +30,7 @@ const (
 
 var (
 	// ErrTooComplex is returned if decoding a value would take too much time or memory.
-	ErrTooComplex = errors.New("the object has too many fields, is nested too deeply, or has a huge number")
+	ErrTooComplex = errors.New("the object has too many fields, is nested too deeply, or has an extremely large or long number")
 
 	errMalformed = errors.New("malformed protobuf")
 )

@@ -53,7 +53,7 @@ func Parse(text string) (q Query, err error) {
 		}
 	}
 	if len(q.Words) > maxWords {
-		return q, fmt.Errorf("the query has more than %d words; put a phrase in double quotes", maxWords)
+		return q, fmt.Errorf("the query has more than %d words; a phrase in double quotes counts as one word", maxWords)
 	}
 	if _, err := labels.Parse(q.Labels); err != nil {
 		return q, fmt.Errorf("invalid label selector: %w", err)

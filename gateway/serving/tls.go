@@ -385,5 +385,6 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 			return nil
 		}
 	}
-	return fmt.Errorf("the certificate is valid for the IP addresses %v and the DNS names %q, but was presented by %s", cert.IPAddresses, cert.DNSNames, host)
+	return fmt.Errorf("the certificate is valid for the IP addresses %v and the DNS names %q, but the connection comes from %s",
+		cert.IPAddresses, cert.DNSNames, host)
 }

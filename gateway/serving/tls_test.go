@@ -338,7 +338,7 @@ func TestWhoMayComeIn(t *testing.T) {
 		{"another host", func(c *TLSConfig) { c.AllowedHosts = []string{"h"} }, []string{"a.example"}, "is not valid for any of the allowed hosts"},
 		{"from its address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "127.0.0.1"}, ""},
 		{"from a name's address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1", "localhost"}, ""},
-		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "was presented by 127.0.0.1"},
+		{"from another address", func(c *TLSConfig) { c.CheckAddress = true }, []string{"192.0.2.1"}, "comes from 127.0.0.1"},
 		{"from anywhere", func(c *TLSConfig) { c.CheckAddress = true }, nil, ""},
 		{"address not checked", func(*TLSConfig) {}, []string{"192.0.2.1"}, ""},
 	} {

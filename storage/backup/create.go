@@ -293,7 +293,7 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
 		return fmt.Errorf("cannot choose an ID for the new backup: repository %s contains backup %q, whose ID is not a "+
-			"timestamp; rename that backup's manifest", c, m.BasedOn)
+			"timestamp; change the name of that backup's manifest file back to the original", c, m.BasedOn)
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {

@@ -79,8 +79,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // fails if the newest moment lies beyond a Hole.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's current history cannot be identified; "+
-			"choose a history with --line, or a time or revision with --at", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("%w; without this backup (the newest), the cluster's latest state cannot be determined; "+
+			"to restore, set --at to a time or revision, or set --line to a name from \"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -88,7 +88,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	}
 	newest := newestEnd(lines)
 	if p := newest.plan; newest.hole != nil {
-		return nil, fmt.Errorf("backup line %s is incomplete: %v. The latest restorable point is %v; to restore it, use --line=%s --at=%d",
+		return nil, fmt.Errorf("backup line %s is incomplete: %v; the latest restorable point is %v; "+
+			"to restore it, use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
 	return newest.plan, nil
@@ -158,7 +159,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("the backup lines %s each cover that time or revision: choose one with --line; "+
+	return nil, fmt.Errorf("that time or revision exists in several cluster histories (backup lines %s): "+
+		"choose one with --line; "+
 		"see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 

@@ -58,7 +58,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	case err != nil && !errors.Is(err, raft.ErrUnavailable):
 		return fmt.Errorf("group: cannot finish restoring a snapshot: %w", err)
 	case index == l.truncated:
-		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the state, but term %d in the log", index, term, got)
+		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the database, but term %d in the log",
+			index, term, got)
 	}
 	// The snapshot's term may be newer than the stored term. Adopting the newer term is safe, because the replica has
 	// not voted in that term.

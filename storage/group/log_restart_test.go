@@ -312,7 +312,8 @@ func TestFinishRestore(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(5))
 		}},
-		{name: "truncated there, in another term", index: 4, term: 3, damaged: "entry 4 has term 3 in the state, but term 2 in the log", log: func(t *testing.T, l *logs) {
+		{name: "truncated there, in another term", index: 4, term: 3, damaged: "entry 4 has term 3 in the database, " +
+			"but term 2 in the log", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(4))
 		}},

@@ -270,7 +270,7 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Set([]byte{0, 1, 'e', 9, 0}, []byte{2, 0}, engine.Sync))
 		}},
-		{"the truncated index", "group: the record of where the raft log begins is damaged: 05", func(t *testing.T, l *logs) {
+		{"the truncated index", "group: the stored start position of the raft log is damaged: 05", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(logKey(mvcc.CoreGroup, tableTruncated), []byte{5}, engine.Sync))
 		}},

@@ -45,7 +45,7 @@ func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (
 		return s, false, err
 	}
 	if len(row) != 16 {
-		return s, false, fmt.Errorf("group: the record of where the raft log begins is damaged: %x", row)
+		return s, false, fmt.Errorf("group: the stored start position of the raft log is damaged: %x", row)
 	}
 	s.Begins = raftlog.Position{Index: binary.BigEndian.Uint64(row), Term: binary.BigEndian.Uint64(row[8:])}
 	if s.HardState, err = r.get(g, tableHardState); err != nil {

@@ -133,7 +133,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		err = batch.Commit(engine.Sync)
 	}
 	if err != nil {
-		return fmt.Errorf("history: cannot store old versions of keys: %w", err)
+		return fmt.Errorf("history: cannot record which versions were added: %w", err)
 	}
 	a.mu.Lock()
 	a.covered = now

@@ -61,7 +61,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		}
 		formats, began = answer.Formats, answer.Origin
 		if err := dir.rememberPeers(answer.othersThan(id.MemberID)); err != nil {
-			return Identity{}, fmt.Errorf("member: cannot create data directory %s: %w", cfg.Dir, err)
+			return Identity{}, fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", cfg.Dir, err)
 		}
 	} else if err := checkNew(ctx, cfg, initial, self); err != nil {
 		return Identity{}, err

@@ -75,8 +75,8 @@ func (m *Member) awaitClosed(closed *task) error {
 	case err != nil:
 		return err
 	case !closed.finished():
-		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or hangs; "+
-			"acknowledged writes are safe, and the next start reads them from the log", m.cfg.Dir, closeLimit)
+		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
+			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeLimit)
 	}
 	return closed.err
 }

@@ -247,7 +247,7 @@ func (d *DataDir) blockEtcd() {
 		err = d.writeFile(etcdSnapName, nil, false)
 	}
 	if err != nil {
-		d.logger.Warn("cannot protect the data directory against an accidental start of etcd", "error", err)
+		d.logger.Warn("cannot create the file that keeps etcd from using this data directory by mistake", "error", err)
 	}
 }
 
@@ -309,8 +309,8 @@ func (d *DataDir) check(want Identity) error {
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q): use the stored values; to use other values, create a new "+
-			"cluster, such as with \"pebbledash snapshot restore\"",
+			"%q; flags: %q): set the flags to the stored values; to change the values, create a new "+
+			"cluster, for example with \"pebbledash snapshot restore\"",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -374,7 +374,11 @@ func (d *DataDir) inspectNew(names []string) error {
 		switch name {
 		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
 		case logName, logFilesName, stateName, checkpointsName, historyName:
-			if data, err := d.listContents(name); err != nil || len(data) > 0 {
+			data, err := d.listContents(name)
+			if err != nil {
+				return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+			}
+			if len(data) > 0 {
 				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
 					"if you no longer need the data, empty the data directory", d.dir, versionName, name, summarizeNames(data))
 			}

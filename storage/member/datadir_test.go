@@ -164,7 +164,7 @@ func TestDataDirRoutes(t *testing.T) {
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
 		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"): `+
-		`use the stored values; to use other values, create a new cluster, such as with "pebbledash snapshot restore"`)
+		`set the flags to the stored values; to change the values, create a new cluster, for example with "pebbledash snapshot restore"`)
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that
@@ -299,7 +299,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "xyz" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
-		{`routes "pods" cannot be read`, func(j *versionJSON) { j.Routes = "pods" }},
+		{`cannot parse the table "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
 		{"this member joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters = nil }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.ClusterID = "1" }},

@@ -110,7 +110,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 	case methodLinearizableMembers:
 		return m.reconfig.serveLinearizableMembers(ctx)
 	}
-	return nil, errors.New("member: unknown method; the caller may run a newer version")
+	return nil, errors.New("member: unknown request type; the member that sent the request might run a newer version")
 }
 
 // Snapshot implements peer.Handler.
@@ -124,7 +124,7 @@ func (h handler) Admit(from uint64) error {
 		return toRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.m.mayBeOfOldCluster(from) {
-		return toRemote(errors.New("member: this member has left its old cluster with --force-new-cluster"))
+		return toRemote(errors.New("member: the member that refused the connection has left its old cluster (--force-new-cluster)"))
 	}
 	return nil
 }

@@ -256,7 +256,7 @@ func (m *Member) onAdvance() {
 // onEventsDropped is called when the revision line has dropped buffered events because a group lags behind.
 func (m *Member) onEventsDropped() {
 	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
-		m.cfg.Logger.Warn("dropped buffered events because a group lags behind; watches will read them from the store",
+		m.cfg.Logger.Warn("dropped buffered watch events because a raft group lags behind; watches will read them from the database",
 			"suppressed", skipped)
 	}
 }

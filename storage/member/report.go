@@ -8,7 +8,7 @@ import (
 )
 
 // ErrNoReports means that a member runs a version that does not answer AskReport.
-var ErrNoReports = errors.New("member: the other member runs an older version that cannot send reports")
+var ErrNoReports = errors.New("member: the other member runs an older version that cannot report its status")
 
 // AskReport calls Config.Report on another member, and returns the result.
 func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {

@@ -77,10 +77,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("--resource-groups or --etcd-prefix does not match the backup (backup: %q; "+
-			"flags: %q). Omit both flags to use the backup's values. To change the values, restore the backup, start "+
-			"the member, run \"etcdctl snapshot save\", and then run \"pebbledash snapshot restore\" with the new "+
-			"values",
+		return Restored{}, fmt.Errorf("a backup can be restored only with its own raft groups (backup: %q; given: %q)",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)

@@ -56,7 +56,8 @@ func (be *backend) logMismatch(r *replica, err error) error {
 	if !errors.Is(err, mvcc.ErrBulkDiffers) {
 		return err
 	}
-	be.cfg.Logger.Error("a bulk delete removed different keys on this member than on the sequencer; compare the hashes of all members",
+	be.cfg.Logger.Error("a bulk delete removed an unexpected set of keys, so this member's data might differ from "+
+		"that of other members; compare their hashes (etcdctl endpoint hashkv --cluster)",
 		"group", r.name, "error", err)
 	return nil
 }

@@ -231,7 +231,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 	case effectBulk:
 		return b.addBulk(r)
 	}
-	return fmt.Errorf("effect of kind %d is not handled", kind)
+	return fmt.Errorf("cannot apply a change of unsupported kind %d", kind)
 }
 
 func (b *Batch) addPut(r *effectReader) error {

@@ -174,7 +174,7 @@ func (r *effectReader) kind() (effectKind, error) {
 	k := effectKind(r.buf[0])
 	r.buf = r.buf[1:]
 	if k < effectRevision || k > effectTime {
-		return 0, fmt.Errorf("mvcc: unknown effect kind %d; a newer version may have written it", k)
+		return 0, fmt.Errorf("mvcc: a change has the unknown kind %d; a newer version may have written it", k)
 	}
 	return k, nil
 }

@@ -85,7 +85,7 @@ func TestLongEntry(t *testing.T) {
 		if partly {
 			unfinished++
 			_, err = s.Verify(ctx, owns, none)
-			require.ErrorContains(t, err, "start and stop the member, then try again")
+			require.ErrorContains(t, err, "then stop the member and try again")
 		}
 		s.SetLongBytes(bytes)
 		apply(s)

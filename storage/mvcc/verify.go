@@ -60,7 +60,8 @@ type version struct {
 
 // ErrUnfinished means that the member stopped while it was applying a large change. It finishes the change at
 // its next start.
-var ErrUnfinished = errors.New("mvcc: the member stopped while applying a large change; start and stop the member, then try again")
+var ErrUnfinished = errors.New("mvcc: the member stopped while applying a large change; " +
+	"start the member so that it finishes the change, then stop the member and try again")
 
 // Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
 // returns an error only if something cannot be read.
@@ -445,7 +446,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		}
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: cannot read the stored versions of keys: %w", err)
+		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	return deleted(maxRevision)
 }

@@ -90,7 +90,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 			UpperBound: s.group.revsKey(nil, Revision{Main: v.Revision + 1}),
 		}})
 		if err != nil {
-			return fmt.Errorf("mvcc: cannot close an iterator of an outdated read view: %w", err)
+			return fmt.Errorf("mvcc: cannot open an iterator for a read view: %w", err)
 		}
 		v.walk.stores = append(v.walk.stores, storeWalk{store: s, revs: revs, number: i})
 		scrubbed, err := viewRevision(its[i], s.group.metaKey(metaScrubbed))

@@ -159,7 +159,7 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 	for _, p := range effects {
 		i := s.groupIndex(p.Group)
 		if i < 0 {
-			s.cfg.Fatal(fmt.Errorf("sequencer: decision %d changes group %d, which does not exist", id, p.Group))
+			s.cfg.Fatal(fmt.Errorf("sequencer: multi-group change %d refers to raft group %d, which does not exist", id, p.Group))
 			return
 		}
 		if s.completed[i] >= id {

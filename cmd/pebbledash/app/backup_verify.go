@@ -164,7 +164,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 				// before the compaction, as etcd does. The restored data is already compacted, so the hashes would
 				// differ.
 				return fmt.Errorf("cannot compare hashes: the cluster was compacted at revision %d, which is the "+
-					"newest revision in the repository; write any key to the cluster, then try again", p.Revision)
+					"newest revision in the repository; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)
 			return err

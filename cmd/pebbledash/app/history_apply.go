@@ -46,7 +46,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 			return err
 		}
 		if *at == "" {
-			return usageError{errors.New("set --at to a moment: " + historyclient.MomentHelp)}
+			return usageError{errors.New("--at is required; use a value such as " + historyclient.MomentHelp)}
 		}
 		kube, err := u.flags.kube.config(cmd.ErrOrStderr())
 		if err != nil {

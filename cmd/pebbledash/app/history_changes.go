@@ -70,7 +70,8 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			return err
 		}
 		if len(targets) != 1 || targets[0].end != "" {
-			return usageError{errors.New("history versions takes one object, such as deployments/web, or its key; use \"history changes\" for several objects")}
+			return usageError{errors.New("\"history versions\" takes one object, such as deployments/web, or one key; " +
+				"use \"history changes\" for several objects")}
 		}
 		a, err := f.open(cmd, *from, *to, targets)
 		if err != nil {

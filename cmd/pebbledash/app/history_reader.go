@@ -388,8 +388,8 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
 	case isForbidden(err):
-		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions "+
-			"(use the full name, plural.group, such as widgets.example.com): %w", t.resource, err)
+		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions; "+
+			"give the resource's plural name with its API group, such as widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:

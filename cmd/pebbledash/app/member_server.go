@@ -425,8 +425,8 @@ func corruptionError(c member.Comparison, self uint64) error {
 	switch {
 	case c.IsTie():
 		return fmt.Errorf("the members' data differs at revision %d, and no majority agrees; do not delete this member's "+
-			"data, because it may be correct: copy each member's data directory, and then start all members at the "+
-			"same time", c.Revision)
+			"data, because it may be correct: back up each member's data directory, then start all members at the "+
+			"same time so that all can be compared", c.Revision)
 	case slices.Contains(c.Different, self):
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(self), c.Revision)

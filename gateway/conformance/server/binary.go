@@ -59,7 +59,7 @@ func Resolve(ctx context.Context) (*Binary, error) {
 		return ResolvePeer(ctx, "etcd")
 	case "", Pebbledash:
 	default:
-		return nil, fmt.Errorf("server: %s is %q, not %q or %q", TargetVariable, target, Pebbledash, Etcd)
+		return nil, fmt.Errorf("server: %s is %q, but must be %q or %q", TargetVariable, target, Pebbledash, Etcd)
 	}
 	if path := os.Getenv(BinaryVariable); path != "" {
 		// Each package's tests run in another directory, so a relative path would be ambiguous.

@@ -34,7 +34,7 @@ func DecodeResult(b []byte) (evaluate.Result, error) {
 	// Allow one more level for the results of the ops in the deepest transaction.
 	d.result(&r, MaxTxnDepth+1)
 	if err := d.finish(); err != nil {
-		return evaluate.Result{}, fmt.Errorf("codec: decoding a result: %w", err)
+		return evaluate.Result{}, fmt.Errorf("codec: cannot decode a result: %w", err)
 	}
 	return r, nil
 }

@@ -51,7 +51,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 				}
 				found.Self = host
 			default:
-				return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member as %s://%s, but --initial-advertise-peer-urls uses %s for that address",
+				return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member as %s://%s, but --initial-advertise-peer-urls "+
+					"uses the scheme %s for that address",
 					cfg.SRV, service.scheme, host, scheme)
 			}
 		}

@@ -190,8 +190,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
-		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; first stop the "+
-			"workload that uses the claim, then delete the claim", was)
+		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; to go back to that "+
+			"volume, stop the workload that uses the claim, delete the claim, and try again", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}

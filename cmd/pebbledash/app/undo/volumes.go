@@ -52,7 +52,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 			}
 		}
 		if c.Existed && c.Was == nil {
-			v.err = errors.New("the history has no version of the volume from that moment")
+			v.err = errors.New("the history does not have the volume as it was at the target time")
 		}
 		all.byName[c.Name] = v
 	})
@@ -138,7 +138,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
 		return nil, errors.New("is being deleted; try again when it is gone")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
-		return nil, fmt.Errorf("is being reclaimed (%s); if its data still exists, set its reclaim policy to Retain", policy)
+		return nil, fmt.Errorf("is being reclaimed (reclaim policy %s); if its data still exists, set the policy to Retain", policy)
 	case liveVolume != nil || named: // If the user named the volume, assume that its disk exists.
 	case !isRetained(last):
 		return nil, fmt.Errorf("was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
