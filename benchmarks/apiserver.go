@@ -72,7 +72,7 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Add the start time to i, so that each phase writes new values. kube-apiserver would skip a write that
+		// Add the start time to i, so that each run of callAt writes new values. kube-apiserver would skip a write that
 		// changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
@@ -109,8 +109,8 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	// Let a lease renewal finish between any two reads, as in a busy cluster. Without the renewals, kube-apiserver's
-	// cache would often be up to date, and reads would not wait.
+	// Start each read just after a lease renewal, because a busy cluster has writes between any two reads. Without the
+	// renewals, kube-apiserver's watch cache would often be up to date, and reads would not have to wait for it.
 	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {

@@ -317,7 +317,7 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRene
 }
 
 // waitBulk waits until all n leases have expired, and returns the approximate time of the first expiry. It calls
-// onFirstExpiry once, when it notices that expiry.
+// onFirstExpiry once, as soon as it sees that a lease has expired.
 func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry func()) (first time.Time, err error) {
 	onFirstExpiry = sync.OnceFunc(onFirstExpiry)
 	for {

@@ -67,7 +67,8 @@ func runCompaction(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// randomValue returns the value of put i. No two values share bytes, so not even a batch of them compresses.
+// randomValue returns the value of put i. Each value is generated from its own seed, so even a batch of values does not
+// compress.
 func randomValue(i int) []byte {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], uint64(i))

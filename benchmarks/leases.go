@@ -119,7 +119,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 // aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // serializes sends, so that the due channel is in request order
+	mu     sync.Mutex // serializes sends, so that s.due is in request order
 	due    chan time.Time
 }
 
@@ -138,7 +138,8 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// A lease rarely has more than one keep-alive in flight, so room for two per lease is enough.
+		// The channel has one entry for each keep-alive in flight. A lease rarely has more than one, so room for two
+		// per lease is enough.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

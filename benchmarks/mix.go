@@ -110,11 +110,11 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 	return good, nil
 }
 
-// ownGroups are the resources that get separate addresses with -overrides.
+// ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server. For etcd with -overrides, it starts several servers. It also returns a function
-// that maps a resource to the address that serves it.
+// startMix starts the server. If the peer is etcd with overrides set, it starts one more server for each resource in
+// ownGroups. The first returned function maps a resource to the address that serves it. The second stops the servers.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

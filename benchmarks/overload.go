@@ -67,7 +67,8 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// slack makes the overload outlast the lease renewals. The overload also starts before the renewals do.
+	// slack is extra time for the overloading clients, so that they keep running until the lease renewals have ended.
+	// These clients also start before the renewals do.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// families lists one resource for each raft group. Each resource gets an equal share of the keys.
+// families lists the key prefixes of four resources, one for each raft group. Each resource gets an equal share of the
+// keys.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
 // filling returns a description of the data with which the store is filled.

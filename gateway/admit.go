@@ -133,8 +133,7 @@ func (s *Server) serveLongList(
 // cpuShare tracks whether a long list holds a processor (see admission.Visit.AcquireProcessor).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list request holds no processor. A short list never takes a processor, so the
-	// field stays set for it.
+	// noProcessor is set while the list holds no processor. It is always set for a short list.
 	noProcessor bool
 }
 

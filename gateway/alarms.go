@@ -111,7 +111,7 @@ func (a *alarms) quotaReached() bool {
 	return now.noSpace || now.groups != 0
 }
 
-// members returns the alarms in etcd's form, which does not distinguish groups.
+// members returns the alarms as etcd's AlarmMember messages. Alarms that differ only in their raft group are merged.
 func (r *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range r.list {

@@ -17,16 +17,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// An asyncCall is a write, or a read of one key, that has no goroutine of its own, because waking a
-// goroutine costs as much as the rest of such a call. Other goroutines advance it in turn:
+// An asyncCall is a write or a single-key read. It has no goroutine of its own, because waking a goroutine costs as
+// much as the rest of such a call. Instead, other goroutines advance it in turn:
 //
 //  1. The connection's reader decodes and checks it (prepare).
 //  2. If no seat is free, it waits in a queue (enqueue) until another call frees one.
 //  3. The goroutine that assigns it a seat starts it, as part of a callBatch.
 //  4. The goroutine that applies its commit answers it (writeListener).
 //
-// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for anything
-// other than a seat or its commit gets a goroutine (finishBlocking).
+// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for anything other
+// than a seat or its commit gets a goroutine (finishBlocking).
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.

@@ -77,7 +77,7 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// mayContinue returns an error once the copy must end (see newCopyGuard).
+	// mayContinue returns an error once the transfer must stop (see newCopyGuard).
 	mayContinue func() error
 }
 

@@ -65,8 +65,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk: p may be Pebble's memory, and another goroutine may still read the message after a stalled
-		// Send returns.
+		// Copy the chunk, because p may be Pebble's memory. If Send gives up on a stalled client, another goroutine may
+		// still read the message after Send has returned.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}
@@ -74,5 +74,5 @@ func (c changesSender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// errSuspectSource has the code Unavailable, so that a follower turns to another member.
+// errSuspectSource has the code Unavailable, so that "backup follow" tries another member.
 var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

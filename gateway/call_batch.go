@@ -15,8 +15,8 @@ import (
 // other calls in the batch.
 const maxAsyncBytes = 32 << 10
 
-// A callBatch starts several asyncCalls together. These calls arrived in one read from a connection, or were
-// admitted at the same time.
+// A callBatch starts several asyncCalls together. It holds calls that arrived in the same read from a connection, or
+// that were admitted at the same time.
 type callBatch struct {
 	server *Server
 	writes member.WriteBatch
@@ -63,8 +63,8 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	return async
 }
 
-// startAdmitted receives the tickets of calls that are no longer waiting for a seat. It starts the admitted calls, and
-// answers the refused ones.
+// startAdmitted handles the tickets of calls whose wait for admission has ended. It starts the admitted calls, and
+// sends an error to the refused ones.
 func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b := s.newBatch()
 	for _, t := range tickets {

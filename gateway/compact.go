@@ -19,7 +19,8 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 		return nil, toGRPC(err)
 	}
 	res, err := s.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
-	// As in etcd, a repeated request also waits, because the client may have timed out on the first.
+	// Wait even if the revision is already compacted, as etcd does. The client may be retrying a request that timed
+	// out.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {
 		if err := s.store.CompactWait(ctx, r.Revision); err != nil {
 			return nil, toGRPC(err)

@@ -81,8 +81,8 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is the interval of a second comparison of the members' data. Unlike the check of
-	// CorruptCheckTime, this one runs only if there has been a new compaction.
+	// CompactHashCheckTime is like CorruptCheckTime, but the leader compares the members' data only if there has been a
+	// compaction since the last comparison.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
@@ -163,7 +163,7 @@ func (c Config) withDefaults() Config {
 	or(&c.MaxTxnOps, 128)
 	or(&c.StreamChunkBytes, streamChunkBytes)
 	or(&c.MaxConcurrentStreams, math.MaxUint32)
-	// Leave half of the file descriptors to the store, which stops if it cannot open a file.
+	// Leave half of the file descriptors to the store, because the store stops if it cannot open a file.
 	or(&c.MaxConnections, min(1<<14, entrance.FileLimit()/2))
 	or(&c.MaxPendingConnections, 1<<10)
 	or(&c.HandshakeTimeout, 30*time.Second)

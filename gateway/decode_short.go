@@ -12,8 +12,8 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errTooLargeForAsync means that a request is larger than maxAsyncBytes, and that only the protobuf decoder can decode
-// it. The protobuf decoder copies the data, and a large copy would delay the connection's reader.
+// errTooLargeForAsync means that a request needs the protobuf decoder and is larger than maxAsyncBytes. That decoder
+// copies the data, and a large copy would delay the goroutine that reads the connection.
 var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
 // The decode functions below return requests that point into the input. They reject any input that protobuf rejects.
@@ -55,8 +55,8 @@ func (f *fieldDecoder) finish(b []byte, into proto.Message) error {
 	return proto.Unmarshal(b, into) // Unmarshal resets the message first.
 }
 
-// unmarshalSharing implements transport.Config.Sharing. It decodes b into v without copying, and reports
-// whether it could.
+// unmarshalSharing implements transport.Config.Sharing. It tries to decode b into v without copying, and reports
+// whether it succeeded.
 func (c *codec) unmarshalSharing(b []byte, v any) bool {
 	f := fieldDecoder{b: b}
 	switch r := v.(type) {

@@ -13,8 +13,8 @@ func newHeaders(store Store) headers {
 	return headers{clusterID: st.ClusterID, memberID: st.MemberID, store: store}
 }
 
-// fill sets all fields of h, and returns h. revision must be the revision of the store's answer, or 0 for the
-// current revision. Any other revision might be unsafe to show to the client.
+// fill sets all fields of h, and returns h. The revision argument must be the revision that the store returned with its
+// answer, or 0 for the current revision. Any other revision might be unsafe to show to the client.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.store.Revision()

@@ -48,8 +48,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// An earlier attempt failed because the leader changed, but it did create the lease. The ID is random, so
-			// the lease does not belong to another client.
+			// An earlier attempt returned ErrGRPCLeaderChanged, but did create the lease. The ID is random, so the
+			// existing lease is ours and not another client's.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)

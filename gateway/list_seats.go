@@ -71,8 +71,8 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent. It releases its
-// cpuShare during each send, so that another list can run.
+// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent. During each send it
+// gives up its processor (see cpuShare), so that another list can run.
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit

@@ -30,7 +30,7 @@ func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound con
 	cleanup = func() {
 		stop()
 		cancel(nil)
-		_ = client.Close() // The only error of Close is that the client's context has ended.
+		_ = client.Close() // The error only means that the client's context has ended.
 		release()
 	}
 	return client, bound, cleanup, nil

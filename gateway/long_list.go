@@ -31,8 +31,8 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPaddingExceedsLimit means that the padding alone would push a list over grpcDefaultLimit. Such a list is built in
-// memory.
+// errPaddingExceedsLimit means that a list exceeds grpcDefaultLimit with padding, but may fit without it. Such a list
+// is built in memory instead.
 var errPaddingExceedsLimit = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
@@ -58,8 +58,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if longList.begin returned errPaddingExceedsLimit: the padding alone would push the list over
-	// grpcDefaultLimit.
+	// padded is set if longList.begin returned errPaddingExceedsLimit: the list exceeds grpcDefaultLimit with padding,
+	// but may fit without it.
 	padded bool
 }
 

@@ -180,8 +180,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		case m.running.Empty:
 			return nil
 		}
-		// The cluster now refuses other writes. Wait for the writes in flight, and then check again that the cluster
-		// is empty.
+		// The cluster now refuses other writes. Wait for the writes in flight by running an empty Mirror request. Then
+		// check again that the cluster is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -423,7 +423,8 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// The row with the signing secret is not surplus: the source does not send it, but a login here can add it.
+	// A row is surplus if this cluster has it but the source did not send it. The signing secret is an exception: the
+	// source never sends it, but a login to this cluster can create it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

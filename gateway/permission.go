@@ -26,7 +26,7 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 	})
 }
 
-// checkPermission checks the caller against a rule, using the users and roles that this member has applied.
+// checkPermission checks the caller against a rule, using this member's local copy of the users and roles.
 func (s *Server) checkPermission(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }

@@ -91,7 +91,7 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
 	}
 	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
-		err = rpctypes.ErrGRPCAuthOldRevision // Users or roles have changed. As in etcd, fail even after the last chunk.
+		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, fail if users or roles changed during the stream.
 	}
 	var sending streamError
 	if errors.As(err, &sending) {

@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the waiting calls that have been given a seat but have not been notified yet. Their seats
-	// were freed by the reads that this batch has answered.
+	// handoff collects the waiting calls that have been admitted but not yet notified. They took over the admission
+	// seats of the reads that this batch has answered.
 	handoff admission.Handoff
 }
 
@@ -85,7 +85,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify tells the calls in b.handoff that they have a seat.
+// notify tells the calls in b.handoff that they have been admitted.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

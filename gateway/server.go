@@ -36,7 +36,7 @@ import (
 
 const (
 	// streamWindow and connWindow are fixed flow control windows, which bound the memory of a connection. By default,
-	// gRPC would grow the windows up to 16 MiB, based on pings.
+	// gRPC would estimate the bandwidth with pings, and grow the windows up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -246,8 +246,7 @@ func (s *Server) serveGRPC(l net.Listener) error {
 	return err
 }
 
-// ServeOps serves the pages of Ops on l, which may be a TLS listener. It returns nil when the server
-// stops.
+// ServeOps serves the pages of [Server.Ops] on l, which may be a TLS listener. It returns nil when the server stops.
 func (s *Server) ServeOps(l net.Listener) error {
 	err := s.ops.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {

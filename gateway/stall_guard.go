@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// While the server sends a list or a backup, it pins an old state of the store, which keeps deleted data from
-// being freed. So the server limits how long it waits for a client that has stopped reading.
+// While the server sends a list or a backup, it pins an old state of the store, and deleted data cannot be freed. So
+// the server limits how long it waits for a client that has stopped reading.
 
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
@@ -43,8 +43,8 @@ type stallGuard struct {
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping is closed when the server stops, which aborts the wait. It is nil if the call may finish during a
-	// graceful stop.
+	// stopping aborts the wait when it is closed, which happens when the server stops. It is nil if the call is allowed
+	// to finish during a graceful stop.
 	stopping <-chan struct{}
 }
 

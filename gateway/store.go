@@ -16,8 +16,9 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied here. If the given TableVersion is out of
-	// date, Do changes nothing and returns evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when its effects are committed and applied on this member. checked is the version of
+	// the table that the request was checked against. If that version is out of date, Do changes nothing and returns
+	// evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns an empty batch, for writes that must not block. ObserveWrite or ObserveAbandonedWrite must
 	// be called for each write that the batch accepts.
@@ -25,7 +26,7 @@ type Store interface {
 	ObserveWrite(p *group.Proposal)
 	ObserveAbandonedWrite()
 
-	// CanReadLocally reports whether a linearizable read needs no other member.
+	// CanReadLocally reports whether this member can serve a linearizable read without contacting other members.
 	CanReadLocally() bool
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
 	// has to wait too long.
@@ -40,7 +41,8 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// RequestProgress passes its arguments to Server.ProgressWanted on the other members. It does not block.
+	// RequestProgress asks the other members to send progress notifications to the watches of a resource. It passes its
+	// arguments to their Server.ProgressWanted. It does not block.
 	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the highest revision that may be shown to clients.
@@ -49,8 +51,8 @@ type Store interface {
 	Closed() int64
 	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
-	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. None of these
-	// revisions may be higher than Closed().
+	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. These revisions
+	// must not exceed Closed().
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)

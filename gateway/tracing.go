@@ -18,9 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// Only unary calls and RangeStream are traced, because other streams live as long as their clients. Each package marks
-// its steps on a tracing.Request in the call's context. When the call ends, the intervals between these steps become
-// child spans.
+// Only unary calls and RangeStream are traced, because other streams live as long as their clients. The packages that
+// handle a call record its steps in a tracing.Request, which the call's context carries. When the call ends, the
+// intervals between these steps become child spans.
 
 // tracer creates the spans of calls. A nil tracer means that tracing is off.
 type tracer struct {
@@ -103,7 +103,7 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// from lists the steps that can start the span, and to lists those that can end it. In each list, the first step
+	// The span starts at a step in the list "from", and ends at a step in the list "to". In each list, the first step
 	// that the call has reached is used.
 	from, to []tracing.Step
 }{

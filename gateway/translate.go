@@ -196,8 +196,8 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	case pb.Compare_NOT_EQUAL:
 		cmp.Result = evaluate.CompareNotEqual
 	default:
-		// As in etcd, a comparison with an unknown Result is true. The exception is a value comparison on a missing
-		// key.
+		// As in etcd, a comparison with an unknown Result is true, except that a value comparison on a missing key is
+		// false.
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}

@@ -130,7 +130,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.woken.Store(true) // Make the first turn check whether the server has already stopped.
+	ws.woken.Store(true) // Make serve check at once whether the server has already stopped.
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()

@@ -9,9 +9,9 @@ import (
 )
 
 // kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such as
-// /registry/pods, only for the revision in the header, and then waits until its watch of /registry/pods/ has
-// reached that revision. It asks for progress ten times a second, so with etcd such a request waits for up to
-// 100 ms. In this server, the read itself makes the watch report its progress:
+// /registry/pods, only for the revision in the header, and then waits until its watch of /registry/pods/ has reached
+// that revision. kube-apiserver requests a progress notification every 100 ms, so with etcd the GET or LIST waits for
+// up to that long. In this server, the read itself makes the watch report its progress:
 //
 //  1. Range passes the root key and the revision to ProgressWanted, on this member and on all others,
 //     because etcd's client spreads its calls over all endpoints.
@@ -36,8 +36,8 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. It stays fixed until then, so that newer
-	// reads cannot delay the answer for ever. Only the stream's goroutine uses it.
+	// awaitedRev is the revision that the next notification must reach. It stays fixed until that notification is sent,
+	// so that newer reads cannot delay the notification forever. Only the stream's goroutine uses awaitedRev.
 	awaitedRev int64
 }
 
@@ -120,8 +120,8 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The scan below visits all n watches of the stream. So a busy stream runs the scan only about once every n
-	// turns. This keeps the average cost of a turn constant.
+	// The scan below visits all n watches in ws.progressWatches. So a busy stream runs the scan only about once in n
+	// iterations of serve's loop. This keeps the average cost of an iteration constant.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -225,7 +225,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Try to answer the progress request before reading on. Otherwise its answer could be merged or dropped.
+			// Try to answer the progress request before reading the next request. Otherwise the progress request could
+			// be merged with a later one, or dropped.
 			ws.wake()
 			break
 		}
@@ -386,8 +387,9 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes bounds a response with several revisions, so that it stays below the 4 MiB that gRPC's clients accept
-// by default. The hub's own bound is not enough, because the hub does not know the sizes of previous values.
+// maxMergedBytes limits the size of a response with several revisions, so that the response stays below the 4 MiB that
+// gRPC's clients accept by default. The hub's limit on a delivery is not enough, because the hub does not know the
+// sizes of previous values.
 const maxMergedBytes = 3 << 20
 
 // sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.

@@ -171,7 +171,7 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 	return stream, err
 }
 
-// follow counts a watcher's events until an error occurs.
+// follow counts the events on a watch stream until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
 	// Start counting at a random offset. If all streams started at 0, a run with fewer than sampleInterval events

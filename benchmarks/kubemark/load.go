@@ -26,8 +26,8 @@ const (
 	drainTimeout = 8 * time.Minute
 )
 
-// load generates the clients' requests. Its rates do not depend on the store's speed; only the number of
-// unanswered calls is bounded.
+// load generates the clients' requests. It sends them at fixed rates, however slow the store is, unless too many calls
+// are unanswered (see maxInflight).
 type load struct {
 	pods    int
 	rate    float64 // pods created per second
@@ -164,7 +164,7 @@ func (l *load) scale(ctx context.Context, n int) {
 
 // roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
-	// Visit the deployments from last to first, opposite to load.scale.
+	// Visit the deployments from last to first. The scale method visits them in the opposite order.
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)

@@ -30,7 +30,7 @@ type plan struct {
 
 	rate   float64
 	steady time.Duration
-	during string // the name of an operation to run during the load, or ""; see the map operations
+	during string // the operation to run during the load (a key of operations), or ""
 
 	name, dir    string // the run's folder is dir/name
 	save, commit string

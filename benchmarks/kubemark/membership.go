@@ -43,7 +43,8 @@ func (s *store) patiently(ctx context.Context, endpoints []string, args ...strin
 	}
 }
 
-// memberID returns the ID of the first member that matches. A learner that has not started has no name.
+// memberID returns the ID of the first member for which matches returns true. The name passed to matches is empty for a
+// learner that has not started.
 func (s *store) memberID(ctx context.Context, endpoints []string, matches func(name string, learner bool) bool) (string, error) {
 	out, err := s.etcdctl(ctx, endpoints, "member", "list", "--write-out=json")
 	if err != nil {

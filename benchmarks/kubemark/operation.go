@@ -19,7 +19,7 @@ type operation struct {
 	run     func(context.Context, *turn) error
 }
 
-// operations holds all operations, by the name of their page in docs/operations.
+// operations holds all operations. Each key is the name of the operation's page in docs/operations.
 var operations = map[string]operation{
 	"rolling-restart": {3, rollingRestart},
 	"replace-member":  {3, replaceMember},
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store the negative of the current failure count. Later, settleFailures adds the new failure count to it. The
-	// sum is the number of failures since this step began.
+	// Store the negative of the failure count from before the step. Later, settleFailures adds the new failure count to
+	// it. The sum is the number of failures since this step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

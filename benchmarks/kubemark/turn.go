@@ -44,7 +44,7 @@ type result struct {
 	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
 	groups               map[string]float64         // evaluated requests per second, by raft group
 	fillStartup          []time.Duration            // the startup times of the pods created before the steady load, sorted
-	fillIdle, steadyIdle float64                    // average idle processors before and during the steady load
+	fillIdle, steadyIdle float64                    // average number of idle CPUs before and during the steady load
 	series               []moment
 	failures             map[string]int
 	steps                []step // the steps of the maintenance operation, if any

@@ -26,8 +26,8 @@ type podWatcher struct {
 	running atomic.Int64
 
 	// Only the watcher's goroutine accesses the following maps.
-	seen    map[string]time.Time // by UID: when each pod was first seen; only pods not yet running
-	counted map[string]bool      // UIDs of the pods that podWatcher.running has counted
+	seen    map[string]time.Time // by UID: when each pod that is not yet running was first seen
+	counted map[string]bool      // UIDs of the pods that are included in the running counter
 }
 
 func newPodWatcher() *podWatcher {

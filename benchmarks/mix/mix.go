@@ -91,7 +91,7 @@ type run struct {
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
 	mu                             sync.Mutex // guards the field below
-	made                           []*object  // pods that run.create has added and run.delete has not yet removed
+	made                           []*object  // pods added by the create method and not yet deleted
 
 	cancel context.CancelCauseFunc
 }
@@ -181,7 +181,7 @@ func (r *run) close() {
 	}
 }
 
-// watchAll watches every resource from its server's present revision on.
+// watchAll watches every resource, starting after the current revision of the resource's server.
 func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
 	var following sync.WaitGroup
 	for name, one := range r.resources {
@@ -318,7 +318,8 @@ func (r *run) renew(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// update writes a pod's status, or sometimes a node's. Some updates meet a conflicting write.
+// update writes the status of a pod, or sometimes of a node. Some updates conflict on purpose, at the rate observed in
+// a real cluster.
 func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	stale := i*observedConflicts%observedUpdates < observedConflicts
 	one, value := r.resources[pods], documents.Pod
@@ -386,7 +387,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 	return t.Header.Revision, nil
 }
 
-// delete removes the oldest pod that run.create has added, if there is one.
+// delete removes the oldest pod that the create method has added, if there is one.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
 	if len(r.made) == 0 {
@@ -438,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. Only the first transaction on a server succeeds, so each
-		// server is compacted once.
+		// Several addresses may lead to the same server. The transaction above succeeds only once on each server, so no
+		// server is compacted twice.
 		if !t.Succeeded {
 			continue
 		}

@@ -21,14 +21,14 @@ type watcher struct {
 	// writeDue maps a revision to the time at which its write was due.
 	writeDue map[int64]time.Time
 	// eventArrival maps a revision to the time at which its event arrived. An event may arrive before the write's
-	// response, so the two maps are matched only at the end of the run.
+	// response, so eventArrival is matched with writeDue only at the end of the run.
 	eventArrival map[int64]time.Time
 	// progressDue holds the due times of the unanswered progress requests.
 	progressDue []time.Time
 	progress    *openloop.Recorder
 }
 
-// watch begins to watch a resource from a revision on.
+// watch starts a watch on a resource at the given revision.
 func watch(ctx context.Context, r *resource, revision int64, progress *openloop.Recorder) (*watcher, error) {
 	end := []byte(r.prefix())
 	end[len(end)-1]++

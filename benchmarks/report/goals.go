@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against names the row that serves as the baseline, measured on the same server. If Against is empty, the
-	// baseline is Row, measured on the server that record.File.Last names.
+	// Against selects the baseline. If it is set, the baseline is the row with this name, measured on Peer. If it is
+	// empty, the baseline is Row, measured on the last server of the run (record.File.Last).
 	Against string
 }
 

@@ -92,7 +92,8 @@ type Scale struct {
 // An Auto scale is logarithmic if its maximum is more than autoLogRatio times its minimum.
 const autoLogRatio = 12
 
-// NewScale makes a scale for values. A logarithmic scale shows only positive ones.
+// NewScale returns a scale that maps values to positions between from and to. A logarithmic scale shows only positive
+// values.
 func NewScale(values []float64, from, to float64, kind Kind) Scale {
 	low, high := math.Inf(1), math.Inf(-1)
 	for _, v := range values {

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// The keys resemble Kubernetes keys. Each load has its own folder, so that it does not change the
+// The keys resemble Kubernetes keys. Each load has its own key prefix, called a folder, so that it does not change the
 // keys of another load.
 const (
 	// readKeys is the number of keys that Prepare puts.
@@ -132,7 +132,8 @@ func (c *client) create(ctx context.Context, size, i int) error {
 	return err
 }
 
-// beginTxn prepares the client for transactions. The client's keys may already exist, so it reads their revisions.
+// beginTxn prepares the client for transactions. The client's keys may already exist, so beginTxn reads their mod
+// revisions.
 func (c *client) beginTxn(ctx context.Context) error {
 	for _, key := range c.keys {
 		prefix := key[:len(key)-keyDigits]
@@ -160,7 +161,8 @@ func (c *client) beginTxn(ctx context.Context) error {
 	return nil
 }
 
-// errCompare aborts the run when a compare fails. Such a transaction writes nothing, and would flatter the result.
+// errCompare aborts the run when a transaction's comparison fails. Such a transaction writes nothing, so counting it
+// would inflate the result.
 var errCompare = errors.New("the comparison in a transaction failed, although no other client writes that key")
 
 func (c *client) txn(ctx context.Context, size int) error {

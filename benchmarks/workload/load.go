@@ -15,9 +15,10 @@ type Load struct {
 
 	kind       kind
 	valueBytes int
-	// keys is the number of keys that puts and gets use; 0 means the default.
+	// keys is the number of keys in a put or get load; 0 means the default.
 	keys int
-	// folder is the folder of the keys. The default is readFolder for a get load, and Name for a put load.
+	// folder is the path segment before each key's number. The default is readFolder for a get load, and Name for a put
+	// load.
 	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
 	// resource.
@@ -122,7 +123,8 @@ func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
 
-// Full reports whether the load needs the full etcd API. kine has no plain puts and no serializable reads.
+// Full reports whether the load needs the full etcd API. kine cannot run such a load, because it has no plain puts and
+// no serializable reads.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders returns the prefixes of a load's keys.
@@ -169,7 +171,8 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 // Shape is a number of clients, and the number of connections that they share.
 type Shape struct {
 	Conns, Clients int
-	// Leader is set if all connections go to the leader. Otherwise they go to the members in turn, the leader last.
+	// Leader is set if all connections go to the leader. Otherwise they are assigned round-robin, starting with the
+	// followers.
 	Leader bool
 }
 

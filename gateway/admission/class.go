@@ -139,7 +139,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 // masterleases, and the given class for all other keys.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
-		// Match the root key too: kube-apiserver reads that key before answering a GET from its cache.
+		// Also match the bare resource path, such as /registry/leases: kube-apiserver reads that key before answering a
+		// GET from its cache.
 		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
 			return Leases
 		}

@@ -1,6 +1,6 @@
-// Package admission decides whether a request may run now, must wait, or is refused (see [2] in
-// gateway/doc.go). The gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] or
-// [Ticket.Enqueue] if it has to wait, and [Visit.Leave] at the end. pkg/entrance limits connections.
+// Package admission decides whether a request may run now, must wait, or is refused (see [2] in gateway/doc.go). The
+// gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] or [Ticket.Enqueue] if it has to wait, and
+// [Visit.Leave] at the end. pkg/entrance limits connections.
 //
 // # Files
 //
@@ -18,19 +18,19 @@
 //
 // # Seats and queues
 //
-// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return,
-// judged by earlier lists of the same kind. A request that finds no free seat waits in a fair queue, as in
-// kube-apiserver. A flow consists of the requests of one client for one resource.
-// Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its own queues. Queues
-// are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many requests".
+// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return, judged
+// by earlier lists of the same kind. A request that finds no free seat waits in a fair queue, as in kube-apiserver. A
+// flow consists of the requests of one client for one resource. Shuffle sharding gives each flow a few of the many
+// queues, so that a flood fills only its own queues. Queues are bounded in length, bytes and time. A request that
+// exceeds a bound gets etcd's error "too many requests".
 //
-// While seats are free and nobody waits, a request needs only one atomic operation. Otherwise it
-// waits in the queues with a [Ticket], which does not need a goroutine.
+// While seats are free and nobody waits, a request needs only one atomic operation. Otherwise it waits in the queues
+// with a [Ticket], which does not need a goroutine.
 //
 // # Classes
 //
-// Each class has its own seats and queues. Classes do not lend seats to each other, because a lent seat
-// might not be available when its owner needs it.
+// Each class has its own seats and queues. Classes do not lend seats to each other, because a lent seat might not be
+// available when its owner needs it.
 //
 //	exempt     health checks, status, members, lease revokes  no limit
 //	leases     node leases and kube-apiserver's leases        1/4 of Config.MaxMutatingInflight
@@ -39,27 +39,27 @@
 //	readonly   reads of one key, lease queries, hashes        1/2 of Config.MaxInflight
 //	passwords  logins, and requests that set a password       1/4 of the processors
 //
-// Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are
-// separate because one list takes as long as thousands of single reads. Exempt requests are health checks, and
-// requests that an operator needs in an emergency. Once the quota is reached, requests that free space are
-// exempt too. Watches, lease keep-alives and snapshots are long-lived: they are exempt here, and their handlers
-// limit their number. Traffic between members uses other listeners.
+// Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are separate
+// because one list takes as long as thousands of single reads. Exempt requests are health checks, and requests that an
+// operator needs in an emergency. Once the quota is reached, requests that free space are exempt too. Watches, lease
+// keep-alives and snapshots are long-lived: they are exempt here, and their handlers limit their number. Traffic
+// between members uses other listeners.
 //
-// Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password.
-// So the passwords class always has a limit, regardless of the flags.
+// Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password. So the
+// passwords class always has a limit, regardless of the flags.
 //
-// A gate is a set of seats with its queues. A limit on a resource is an additional gate, which a request passes
-// before the gate of its class. A request that waits at a resource's gate occupies no seat of its class.
+// A gate is a set of seats with its queues. A limit on a resource is an additional gate, which a request passes before
+// the gate of its class. A request that waits at a resource's gate occupies no seat of its class.
 //
 // # Processors
 //
-// Seats bound memory and the disk's queue, but not CPU time: Go's scheduler does not distinguish classes. So
-// long lists are limited to half of the processors, with a minimum of one ([Visit.AcquireProcessor]), and they yield
-// periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
+// Seats limit memory use and the length of the disk's queue, but not CPU time: Go's scheduler does not distinguish
+// classes. So long lists are limited to half of the processors, with a minimum of one ([Visit.AcquireProcessor]), and
+// they yield periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
 // scheduler helps to share the CPU.
 //
-// One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third
-// slower, and did not make lease renewals measurably faster.
+// One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,
+// and did not make lease renewals measurably faster.
 //
 // # Invariants
 //

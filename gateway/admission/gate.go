@@ -118,7 +118,7 @@ type arrival struct {
 }
 
 // enqueue queues a request, and adds its size to waitingBytes. If the request is refused, enqueue returns the reason.
-// The result "admitted" means only that the request was not refused: it may still be waiting.
+// Otherwise it returns the constant admitted, even if the request is still waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

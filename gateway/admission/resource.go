@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// maxResources bounds the resources that are tracked separately; the rest count as "other". Kubernetes has
+// maxResources limits the number of resources that are tracked separately; the rest count as "other". Kubernetes has
 // about eighty built-in resources; custom resources add to that.
 const maxResources = 1 << 9
 

@@ -122,8 +122,8 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor gives back the processor that AcquireProcessor has taken.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list, for estimating later lists. The range had the given number of keys. The
-// answer carried sentKeys key-value pairs, with a total size of sentBytes.
+// RecordListSize records the size of a list, for estimating later lists. The argument keys is the number of keys in the
+// range. sentKeys and sentBytes are the number and total size of the key-value pairs in the answer.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
 		v.list.record(keys, sentKeys, sentBytes)

@@ -33,8 +33,8 @@ type Source interface {
 // Finder finds the authors of changes.
 type Finder struct{ Source Source }
 
-// Authors implements historyclient.AuthorsFunc. It returns no authors if it cannot read all candidate requests,
-// because a partial set could name the wrong user.
+// Authors implements historyclient.AuthorsFunc. If it cannot read all the requests that may have made the change, it
+// returns at most the proven authors, because a partial set could name the wrong user.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests that address the key's whole collection. This lookup may fail, but a request that is
-	// proven to have made the change (certainMatch) is a valid result anyway. So check err only after the matching.
+	// Also find the requests that address the key's whole collection. Check err only after the matching: a proven
+	// author (certainMatch) is a valid result even if this lookup fails.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -253,7 +253,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		return noMatch
 	case r.Revision > c.Revision:
 		// The response names a later revision than this change, but the request may still have made the change. A
-		// delete without a grace period writes twice: it marks the pod for deletion, and then removes the pod.
+		// delete request with a grace period of 0 writes twice: it marks the pod for deletion, and then removes the
+		// pod.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}

@@ -1,7 +1,6 @@
 // Package autocompact compacts the store periodically, as etcd does with --auto-compaction-mode and
-// --auto-compaction-retention. The leader compacts to the revision of some time ago, or to a fixed
-// number of revisions below the newest. storage/mvcc carries out the compaction.
+// --auto-compaction-retention. Only the leader starts a compaction. The compaction keeps either the revisions of a
+// recent period, or a fixed number of revisions. storage/mvcc carries it out.
 //
-// Run calls the functions of its Config on its own goroutine, one at a time. Two calls of Run share
-// no state.
+// Run calls the functions of its Config on its own goroutine, one at a time. Two calls of Run share no state.
 package autocompact

@@ -34,8 +34,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a Follower may set it, because creator.isFatal uses
-	// it to recognize a Follower.
+	// onBegin, if not nil, is called before the transfer. Only a Follower may set it, because creator.isFatal takes a
+	// non-nil onBegin to mean that the caller is a Follower.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -81,9 +81,9 @@ type creator struct {
 	cancel context.CancelFunc
 	// tip is the newest mark in the previous backup's line (see backup.Line), or zero.
 	tip backup.Mark
-	// acceptsSuspect allows a full backup of a member that a CORRUPT alarm names.
+	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
-	// suspects lists the endpoints that were skipped because of such an alarm.
+	// suspects lists the endpoints that were skipped because of a CORRUPT alarm.
 	suspects []string
 
 	// The following fields are set by creator.begin.
@@ -118,9 +118,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still
-	// send a full backup, but that backup cannot continue the current line of backups. "backup create" may begin
-	// a new line, but a Follower must not. c.onBegin is set only for a Follower.
+	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
+	// full backup, but that backup would begin a new backup.Line. "backup create" accepts that. A Follower begins a new
+	// line only if the cluster's history has diverged. c.onBegin is set only for a Follower.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -156,8 +156,8 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 // errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
 var errSuspect = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
-// isOfSuspect reports whether a backup comes from a member that a CORRUPT alarm named at the time. An alarm for member
-// 0 names all members.
+// isOfSuspect reports whether a backup comes from a member that had a CORRUPT alarm when the backup was taken. An alarm
+// for member 0 applies to all members.
 func isOfSuspect(m *backup.Manifest) bool {
 	return slices.ContainsFunc(m.Alarms, func(text string) bool {
 		var a pb.AlarmMember

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time between a backup and an extra backup, in multiples of Interval. An extra
-	// backup is taken after a gap in the segments. A client that keeps compacting at the newest revision causes a
-	// gap in every Interval. Without this limit, each of those gaps would cause a backup.
+	// minSpacing is the minimum time from one backup to the next unscheduled backup, in multiples of Interval. An
+	// unscheduled backup is taken when a compaction leaves a gap in the segments. A client that keeps compacting at the
+	// newest revision causes a gap in every Interval. Without this limit, each of those gaps would cause a backup.
 	minSpacing = 5
 )
 

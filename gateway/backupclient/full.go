@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A member of release c6eac26 does not report a missing quorum, so check the quorum here. Such a member can
-	// be recognized because it sends no mark.
+	// A member of release c6eac26 does not report a missing quorum, so check the quorum here. Such a member is
+	// recognized by a nil head.Mark.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -48,7 +48,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	} else if c.onBegin != nil {
 		return errOldMember
 	}
-	// Request the hash now, because the revision may be compacted by the end of the transfer.
+	// Request the member's HashKV now, because the backup's revision may be compacted by the end of the transfer.
 	hash := make(chan *backup.Hash, 1)
 	go func() { hash <- askHash(ctx, conn, head) }()
 	c.manifest = m

@@ -25,7 +25,7 @@ const (
 	lastSegmentLimit = 5 * time.Second
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
-	// stepsPerCheck is the number of steps between two calls of checkLine.
+	// stepsPerCheck is the number of calls of segmenter.step between two calls of checkLine.
 	stepsPerCheck = 30
 )
 

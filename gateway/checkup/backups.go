@@ -21,7 +21,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// This member sent no report, and may have just served a backup. So do not warn about a late backup.
+			// This member sent no report, so we cannot tell whether it has just served a backup. Do not warn that a
+			// backup is late.
 			knownSince = now
 			continue
 		}
@@ -75,8 +76,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Backups that are irregular or very close together were probably taken by hand. The thresholds below allow for
-	// a member needing up to sampleInterval to notice a backup.
+	// Backups that are irregular or very close together were probably taken by hand. The thresholds below have some
+	// slack, because a member may record a backup's time up to sampleInterval late.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

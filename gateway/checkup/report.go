@@ -41,7 +41,8 @@ type Finding struct {
 type Report struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
-	// Time is the time on the member's clock when the report was completed. Revision is the member's closed revision.
+	// Time is the time on the member's clock when the report was completed. Revision is the revision up to which the
+	// member has applied everything.
 	Time     time.Time `json:"time"`
 	Revision int64     `json:"revision"`
 	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system. Both are 0 if they are

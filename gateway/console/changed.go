@@ -193,7 +193,8 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
 }
 
-// readByRevision reads the changes since the last compaction, newest first.
+// readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if
+// the page's period begins before the last compaction.
 func (c *console) readByRevision(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted

@@ -230,7 +230,7 @@ type notFound struct {
 
 func (e notFound) Unwrap() error { return e.error }
 
-// notFoundAt returns the error for a key that has no version at the moment of h.
+// notFoundAt returns the error for a key that has no version at the requested revision, h.From.
 func notFoundAt(h *historypb.Head, key string) error {
 	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
 }

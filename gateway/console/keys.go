@@ -116,7 +116,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Decompress(value) // If this fails, console.fillTimes uses the create revision's time instead.
+	plain, _ := objects.Decompress(value) // On failure, fillTimes sets Created from the create revision.
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
@@ -162,8 +162,8 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// A slash ends the name of a folder. Search for it from the second byte on, because a name may itself begin with a
-	// slash.
+	// A slash ends the name of a folder. Skip the first byte when searching for the slash, because a name may itself
+	// begin with one.
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true

@@ -72,8 +72,8 @@ func (p *Describer) Describe(v *historypb.Version) *Record {
 	if p.Authors != nil {
 		r.Authors = p.Authors(p.last, v)
 	}
-	// Detect a gap in the history. Across a gap, a comparison with the last version seen would also show changes
-	// that other users made.
+	// Detect whether versions are missing between p.last and v. If so, a comparison of the two would attribute the
+	// changes of the missing versions to v's author.
 	isGap := v.CreateRevision != p.last.GetCreateRevision() || v.Version > p.last.GetVersion()+1
 	p.last = v
 	if v.Time > 0 {

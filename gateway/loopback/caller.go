@@ -21,8 +21,8 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. For example, if users.JSONHeader were missing, the clients of a JSON proxy would be
-// authenticated by the proxy's own certificate.
+// authentication. For example, users.JSONHeader makes the server ignore a call's certificate. Without that key, the
+// clients of a JSON proxy would be authenticated by the proxy's own certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

@@ -168,8 +168,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a gap are incomplete, and only compacted revisions may be incomplete. So compact up to the
-	// last revision of the gap that has been added.
+	// The revisions in a gap (see type gap) lack some of their changes, which is allowed only for compacted revisions.
+	// So compact the destination up to the last revision of the gap that has been added so far.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

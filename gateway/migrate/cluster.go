@@ -103,8 +103,8 @@ const (
 	scanLimit = 30 * time.Minute
 )
 
-// errSilent means that a member's stream has timed out. isTransient accepts its status code, so the migration
-// makes another attempt, with another member.
+// errSilent means that a member's stream has timed out. Its status code counts as transient (see isTransient), so the
+// migration makes another attempt, with another member.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
@@ -116,8 +116,8 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	// A retry is cheaper than failing the migration attempt. A failed attempt discards the spool, and may require
-	// a new snapshot.
+	// A retry is cheaper than failing the migration attempt. A failed attempt discards the queue of watched changes
+	// (see spool), and may require a new snapshot.
 	for n := 1; ; n++ {
 		err := restoreCode(call(ctx, method, req, reply, conn, opts...))
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {

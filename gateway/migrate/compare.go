@@ -106,9 +106,9 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination's TTL first. A lease ends at the source before it ends at the destination. If the
-		// source were read first, the lease could end on both sides between the two reads, and would look like a
-		// mismatch.
+		// Read the destination's TTL first, because a lease ends at the source before it ends at the destination. In
+		// the opposite order, a lease that ends on both sides between the two reads would seem to be missing from the
+		// destination.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

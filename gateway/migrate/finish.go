@@ -27,8 +27,8 @@ type FinishResult struct {
 	Hash     uint32
 	Compared int64
 	Leases   int
-	// Lost counts the revisions that clients have written to the source after Revision. The
-	// destination lacks them.
+	// Lost counts the revisions that clients have written to the source after FinishResult.Revision. The destination
+	// lacks them.
 	Lost int64
 	// Users is true if the users and roles were copied, along with the setting that enables authentication.
 	Users bool
@@ -90,8 +90,9 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls check for each URL of the source, until one call succeeds. Its error names the revision at which
-// the migration finished. checkSource does not retry, because the operator may have stopped the source for good.
+// checkSource calls check for each URL of the source, until one call succeeds. It does not retry, because the operator
+// may have stopped the source for good. revision is the migration's final revision, and is used only in the error
+// message.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)

@@ -22,18 +22,17 @@ const (
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot of the source contains the gap's puts that still matter, but not the gap's deletions. So the
-// migration generates a deletion for each key that is in the destination but not in the snapshot. It appends
-// these deletions to the changes of the gap's first revisions. It then compacts the destination at the source's
-// compacted revision. The compaction drops the generated deletions, and leaves both clusters with the same
-// history.
+// A newer snapshot of the source contains the gap's puts that survived the compaction, but not the gap's deletions. So
+// the migration generates a deletion for each key that is in the destination but not in the snapshot. It appends these
+// deletions to the changes of the gap's first revisions. It then compacts the destination at the source's compacted
+// revision. The compaction drops the generated deletions, and leaves both clusters with the same history.
 //
-// A delayed batch or a second migration may write the gap's first revisions before this migration does. The
-// destination then skips this migration's copy of those revisions, including the generated deletions. To find
-// the keys that were not deleted, the migration lists the destination's keys again just before the gap ends.
+// A delayed batch or a second migration may write the gap's first revisions before this migration does. The destination
+// then skips this migration's copy of those revisions, including the generated deletions. To find the keys that were
+// not deleted, the migration lists the destination's keys again just before the gap ends.
 //
-// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So a migration
-// that stops with deletions left still sees a gap when it resumes, and finds the remaining keys again.
+// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So a migration that
+// stops with deletions left still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
 	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. replan sets it to nil.
@@ -104,8 +103,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the deletions that are planned for revisions below the given one. Call it before adding the changes of
-// the given revision.
+// advance adds to the batch the deletions that are planned for revisions below the given one. Call it before adding the
+// changes of the given revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {

@@ -89,7 +89,8 @@ type mirror struct {
 	lag           time.Duration
 	// The revision and sub-revision of the last change received from the watch.
 	revision, sub int64
-	// needsSnapshot is set if the last attempt's watch has skipped revisions. A new watch might skip them again.
+	// needsSnapshot is set if the previous attempt's watch skipped revisions. This attempt then copies them from a
+	// snapshot, because a new watch might skip them again.
 	needsSnapshot bool
 }
 
@@ -235,8 +236,8 @@ func (m *mirror) close() {
 	}
 }
 
-// begin starts or resumes a migration. When it returns, the destination has everything before the
-// first watched revision.
+// begin starts or resumes a migration. When it returns, the destination has all revisions that precede the start of the
+// source's watch.
 func (m *mirror) begin(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
@@ -307,9 +308,8 @@ var errAborted = errors.New("the migration was aborted; the destination now acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished. If the source has
-// received writes since then, the error mentions them, because "migrate finish" may have been killed before
-// it could report them.
+// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also mentions any
+// writes that the source has received since then, because "migrate finish" may have been killed before reporting them.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil

@@ -62,7 +62,8 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snap
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
 	last = max(last, compacted)
-	// The snapshot must be intact and ahead of the destination. The source must still have all changes that follow it.
+	// The snapshot must be intact and ahead of the destination. The source must still have all changes that follow the
+	// snapshot.
 	if err != nil || last <= dstRevision || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
 		_ = file.Close()
 		return nil
@@ -132,7 +133,8 @@ func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.Fil
 	return result, errors.Join(err, file.Close())
 }
 
-// lockWorkDir keeps a second migration from overwriting a snapshot file, or from fetching a snapshot needlessly.
+// lockWorkDir locks the work directory, so that a second migration does not overwrite a snapshot file or fetch a
+// snapshot needlessly.
 func (m *mirror) lockWorkDir() (unlock func(), err error) {
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {
@@ -155,7 +157,8 @@ func removeSnapshot(path string) error {
 	return nil
 }
 
-// errOldSnapshot means that a proxy has fetched the snapshot from a lagging member.
+// errOldSnapshot means that the snapshot lacks the source's newest revisions. This happens if a proxy has fetched the
+// snapshot from a lagging member.
 const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
 
 func (m *mirror) copyNewSnapshot(ctx context.Context) error {

@@ -112,8 +112,8 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
 }
 
-// errLeftBehind means that the source no longer has the next changes. The next attempt fills the gap from a new
-// snapshot.
+// errLeftBehind means that the source has compacted changes that the watch has not delivered yet. The next attempt
+// fills the gap from a new snapshot.
 const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
 
 // watchFrom starts a watch on the source at the given revision, and returns once the watch is created. The watch fills

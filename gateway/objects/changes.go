@@ -24,7 +24,7 @@ type Change struct {
 
 const annotationsPath = "metadata.annotations"
 
-// bookkeeping are the fields that change with every write.
+// bookkeeping is the set of fields that Changes ignores, because writes update them as a side effect.
 var bookkeeping = map[string]bool{
 	"metadata.managedFields": true, "metadata.resourceVersion": true, "metadata.generation": true,
 	annotationsPath + "." + corev1.LastAppliedConfigAnnotation: true,

@@ -36,8 +36,8 @@ func CustomResourceOf(definition *unstructured.Unstructured, name string) (c Cus
 	return c, ok && c.Plural != "" && c.Group != ""
 }
 
-// convertCRDToV1 converts a CustomResourceDefinition from v1beta1 to v1. kube-apiserver stores v1beta1, but no longer
-// serves it.
+// convertCRDToV1 converts a CustomResourceDefinition from v1beta1 to v1. kube-apiserver still stores definitions as
+// v1beta1, but no longer serves that version.
 func convertCRDToV1(obj *unstructured.Unstructured) {
 	spec, ok := obj.Object["spec"].(map[string]any)
 	if !ok || obj.GetAPIVersion() != "apiextensions.k8s.io/v1beta1" {

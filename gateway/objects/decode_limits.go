@@ -9,7 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// These limits bound the time and memory that a small value can cost. Real objects stay far below them.
+// These limits bound the time and memory needed to decode a small but crafted value. Real objects stay far below them.
 const (
 	// maxInflated limits the size of a value after decompression. etcd's default limit of a value is 1.5 MiB.
 	maxInflated = 16 << 20

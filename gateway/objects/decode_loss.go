@@ -24,8 +24,8 @@ type Loss struct {
 	content string
 }
 
-// metaClusterName is the protobuf field number of ObjectMeta.clusterName. Until version 1.24, Kubernetes wrote
-// this field, always with an empty value.
+// metaClusterName is the protobuf field number of ObjectMeta.clusterName, which is not counted as a Loss. Until version
+// 1.24, Kubernetes wrote this field, always with an empty value.
 const metaClusterName = 15
 
 // Losses returns the parts of value that Decode drops, such as fields of a newer Kubernetes. Writing the decoded
@@ -81,7 +81,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: protobuf wraps each list in a message that has no Go type.
+		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: the lists' wrapper messages have no Go type.
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
 		}

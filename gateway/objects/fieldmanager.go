@@ -60,9 +60,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// A write updates the timestamp in its field manager's entry. So an entry with an old timestamp is not from
-	// this write, and is dropped. An entry without a timestamp is kept, because a write to the scale subresource
-	// sets none.
+	// A write updates the timestamp in its field manager's entry. So drop the entries with old timestamps: they are not
+	// from this write. Keep the entries without a timestamp, because a write to the scale subresource sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -82,7 +81,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return all
 	}
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
-		return nil // Binding a pod records no manager, but changes a condition that the scheduler may own.
+		return nil // A binding has no manager; the search below might blame the scheduler.
 	}
 	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
 	// changed fields instead: a manager that changes a field becomes its owner.
@@ -98,8 +97,8 @@ func nodeOf(pod *unstructured.Unstructured) string {
 	return name
 }
 
-// MarksForDeletion reports whether the change from prev to obj marked the object for deletion. A delete request only
-// marks an object, instead of removing it at once, if the object has finalizers or a grace period.
+// MarksForDeletion reports whether the change from prev to obj marked the object for deletion. If an object has
+// finalizers or a grace period, a delete request marks the object instead of removing it at once.
 func MarksForDeletion(prev, obj *unstructured.Unstructured) bool {
 	return !prev.GetDeletionTimestamp().Equal(obj.GetDeletionTimestamp()) ||
 		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())

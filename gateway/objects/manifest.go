@@ -10,7 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// The server and its controllers write these fields. A manifest leaves them out.
+// kube-apiserver and the controllers write these fields. A manifest leaves them out.
 var (
 	serverMade = [][]string{
 		{"status"},
@@ -41,7 +41,7 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields lists further fields that the server writes, but only in objects of one kind. The map's keys have
+	// ownFields lists, for each kind, the further server-written fields that a manifest leaves out. The map's keys have
 	// the form "kind/API group".
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},

@@ -52,8 +52,8 @@ func Resource(name string) string {
 	return name
 }
 
-// PathOfStored returns the path of a resource below --etcd-prefix. The name must be exactly as the operators' API
-// reports it: a plural, optionally followed by a dot and the API group.
+// PathOfStored converts the name of a resource to its path below --etcd-prefix. The name must be exactly as the
+// operators' API reports it: a plural, optionally followed by a dot and the API group.
 func PathOfStored(name string) (string, error) {
 	if resource, group, ok := strings.Cut(name, "."); ok {
 		name = group + "/" + resource

@@ -44,7 +44,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	for i, name := range []string{"data", "stringData"} {
 		fields, ok := obj.Object[name].(map[string]any)
 		if all[i] = fields; !ok && obj.Object[name] != nil {
-			obj.Object[name] = hidden // kube-apiserver never writes such a value, so hide all of it.
+			obj.Object[name] = hidden // The field is malformed (not a map), so hide all of it.
 		}
 	}
 	annotations, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "annotations")

@@ -35,7 +35,8 @@ const proxiedUser = "X-Remote-User"
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: go through " +
 	"kube-apiserver, present a client certificate, or log in as a user of the store")
 
-// identify returns the caller of a direct request, for the API and the console.
+// identify authenticates a request that bypasses kube-apiserver, and returns its caller. Both the API and the console
+// use it.
 func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
@@ -47,12 +48,12 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	return who, err
 }
 
-// refuseForeignPages refuses requests from web pages of other sites. A browser would let any page open a WebSocket to
-// this server with the user's credentials.
+// refuseForeignPages refuses requests from web pages of other sites. Without this check, any page could open a
+// WebSocket to this server with the credentials of the browser's user.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Skip the origin check for requests that kube-apiserver proxies, because it forwards its clients' Origin
-		// header. The exemption is safe, because a web page cannot forge the proxiedUser header.
+		// Skip the origin check for requests that kube-apiserver proxies, because kube-apiserver forwards its clients'
+		// Origin header. The exemption is safe, because a web page cannot forge the proxiedUser header.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -83,8 +84,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. Users of the store may always read. For other users, fallback
-// decides. If fallback is nil, they are denied.
+// readOnly returns an authorizer that denies all writes. Users of the store may always read. Reads by other users are
+// passed to fallback, or denied if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -39,9 +39,8 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed
-// every version issued by an earlier process. This forces clients to restart the watches that they began with
-// that process.
+// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed every
+// version issued by an earlier process, so that clients cannot resume a watch from such a version.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }

@@ -59,8 +59,8 @@ type tally struct {
 // load returns a StoredResource for each resource. If it is too early to count the store again, load returns the
 // results of the last count.
 //
-// A count continues after its caller has left. Otherwise a count that takes longer than the clients' timeout would
-// start over forever.
+// A count continues even if the request is canceled. Otherwise a count that takes longer than the clients' timeout
+// would start over forever.
 func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -101,7 +101,7 @@ func copies(all []object) []object {
 	return out
 }
 
-// nameOf returns kubectl's name for the resource at a path, such as widgets.example.com.
+// nameOf returns kubectl's name, such as widgets.example.com, for the resource at a path.
 func (c *counter) nameOf(path string) string {
 	if path == "" {
 		return otherKeys
@@ -113,7 +113,7 @@ func (c *counter) nameOf(path string) string {
 	return name
 }
 
-// count reads every stored version once.
+// count reads every stored version once, and returns a tally for each resource.
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}

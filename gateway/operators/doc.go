@@ -1,6 +1,6 @@
-// Package operators serves a Kubernetes-style API for the operators of the store. With it, kubectl lists,
-// watches and explains the cluster's members, its raft groups, the stored resources, and the versions of their
-// objects. The package is built on k8s.io/apiserver.
+// Package operators serves a Kubernetes-style API for the operators of the store. With it, kubectl lists, watches and
+// explains the cluster's members, its raft groups, the stored resources, and the versions of their objects. The package
+// is built on k8s.io/apiserver.
 //
 // # Files
 //
@@ -24,8 +24,8 @@
 //     common name. Every user may see members and groups, as with etcd's API. A user may see a stored
 //     resource if they may read its keys.
 //  2. A kube-apiserver that has an APIService for this API forwards the requests of its own users. It
-//     identifies itself with its front proxy certificate. Its authorization decides what those users may
-//     see (delegation.go).
+//     identifies itself with its front proxy certificate. That kube-apiserver also decides which
+//     objects its users may see (delegation.go).
 //  3. If such a kube-apiserver is configured, a direct request is refused unless it has a user or a
 //     certificate.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks

@@ -189,7 +189,9 @@ func (s *Server) Caller(r *http.Request) (gateway.Caller, error) { return s.dire
 // Connections returns the number of open connections.
 func (s *Server) Connections() int { return s.connections.NumOpen() }
 
-// Handle adds a handler beside the API. The handler must authenticate its own requests.
+// Handle serves path with the given handler, on the same listeners as the API. The handler must authenticate its own
+// requests.
+//
 // REQUIRES: Serve has not been called.
 func (s *Server) Handle(path string, pages http.Handler) { s.pages.Handle(path, pages) }
 

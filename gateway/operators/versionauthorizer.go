@@ -80,8 +80,8 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// If the user must not read the queried objects, return an error. Merely filtering out their keys would produce
-	// a misleading empty list.
+	// Return an error if the user is not allowed to read the queried objects. Merely filtering out their keys would
+	// produce a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
@@ -158,7 +158,7 @@ func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 		a.Verb, a.Name = "get", at.name
 	}
 	if at.path == namespacesPath {
-		a.Namespace = at.name // kube-apiserver authorizes a Namespace object within that same namespace.
+		a.Namespace = at.name // kube-apiserver treats a Namespace as being in its own namespace.
 	}
 	return a
 }

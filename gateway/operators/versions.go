@@ -114,7 +114,8 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	if err != nil || rev < 1 {
 		return nil, missing
 	}
-	// The "v2" in gadgets.v2.example.com may be an API version, as for kubectl, or a part of the group. Try both.
+	// The "v2" in gadgets.v2.example.com may be an API version, as kubectl reads it, or a part of the API group. Try
+	// both interpretations.
 	asKubectl, _ := route.PathOf(objects.Resource(name[:first]))
 	asStored, _ := objects.PathOfStored(name[:first])
 	paths := []string{asKubectl}
@@ -123,7 +124,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	for _, path := range paths {
 		if path == "" {
-			continue // The name is invalid in this reading.
+			continue // The name is invalid under this interpretation.
 		}
 		q := query{path: path, namespace: request.NamespaceValue(ctx), name: name[first+1 : last], limit: pageVersions}
 		q.from.Revision, q.to.Revision = rev-1, rev // Also read the previous version, to compute the changes.
@@ -348,8 +349,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If the history does not cover this key, h.Since holds only for this key's resource. A query without a
-			// path also lists other resources, so do not report h.Since for the page.
+			// h.Partly means that the history does not cover this key. In that case h.Since is valid only for this
+			// key's resource. A query without a path lists other resources too, so do not report h.Since for the page.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -430,8 +431,8 @@ func (q *query) wants(at *objectRef) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds v to the page. If alreadyListed is set, v was listed on an earlier page and is not listed again. It
-// is then needed only to compute the diff of the next version.
+// add adds v to the page. If alreadyListed is set, v appeared on an earlier page, and is used only to compute the diff
+// of the next version.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

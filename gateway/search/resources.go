@@ -103,8 +103,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedPaths returns the storage paths of the resources with the given name. The name may include the API
-// group. storedPaths discovers the existing resources by reading one key per resource.
+// storedPaths returns the storage paths of the resources with the given name. The name may include the API group. To
+// find out which resources exist, storedPaths reads one key of each.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {

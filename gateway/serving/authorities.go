@@ -14,8 +14,8 @@ import (
 
 // caFile holds the content of a CA file. All methods except load may be called concurrently.
 //
-// It replaces dynamiccertificates.DynamicFileCAContent, which silently skips the first certificate if the file starts
-// with a byte order mark.
+// caFile is used instead of dynamiccertificates.DynamicFileCAContent, which silently skips the first certificate if the
+// file starts with a byte order mark.
 type caFile struct {
 	file string
 	// listeners are notified when the content changes.

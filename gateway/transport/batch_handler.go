@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form one batch,
-// and get no goroutines of their own. The handler usually runs on the connection's reader, and must not block.
+// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form one batch, and
+// get no goroutines of their own. The handler usually runs on the goroutine that reads the connection, and must not
+// block.
 //
 // The handler must do one of two things with each call:
 //   - Pass the call on with Call.Serve.

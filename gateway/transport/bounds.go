@@ -15,15 +15,16 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes, to leave room
-	// for the calls that wait for their turn. Each of those calls may fill its stream's window.
+	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes to leave room for
+	// the uploads that are waiting to start, each of which may already have sent a full stream window.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
 	// uploadStallTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload
-	// loses its turn (see the type uploads). One tick would be too few, because the first tick may come immediately.
+	// loses its turn (see the type uploads). One tick would be too few, because the next tick may come right after the
+	// turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -41,9 +42,9 @@ const (
 	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of a budget. A budget can grow past maxUnreadBytes, because some answers are
-	// queued even when it is full (see keptAnswers). Once a budget reaches maxOverdrawn, the server replaces long
-	// answers with errUnread.
+	// maxOverdrawn is the hard limit on a budget's usage. The usage can exceed maxUnreadBytes, because some answers are
+	// queued even when the budget is full (see keptAnswers). Once the usage reaches maxOverdrawn, the server replaces
+	// long answers with errUnread.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -10,7 +10,8 @@ import (
 // This file limits the memory of unread answers. A client may start thousands of calls at once, and the size of an
 // answer is unknown until its handler has run. So the limit is checked when the answer is ready.
 //
-// If a read's answer does not fit, the answer is dropped. The read runs again once room is reserved for it.
+// If the answer to a read-only call does not fit, it is dropped. The call runs again once room is reserved for the
+// answer.
 
 // A budget limits the memory held by a connection's unary answers that the client has not read yet. Each kind
 // of answer has its own budget. conn.mu guards the budgets.
@@ -30,10 +31,11 @@ const (
 	// keptAnswers is the budget for short answers, and for the answers of calls that cannot be repeated. If this
 	// budget is used up, such answers are still queued, but new calls have to wait.
 	keptAnswers = iota
-	// fittingReads are read answers that fit into their stream's send window. They wait only for the connection's
-	// window.
+	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. These answers
+	// wait only for the connection's window.
 	fittingReads
-	// wideReads are read answers that exceed their stream's send window. They wait until the client reads that stream.
+	// wideReads is the budget for read-only calls whose answers exceed the stream's send window. These answers wait
+	// until the client reads that stream.
 	wideReads
 	answerKinds
 )

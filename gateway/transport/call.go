@@ -88,7 +88,7 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is the server tick at which the call last made progress in receiving or sending.
 	movedAt uint32
-	// heldBytes is the memory reserved for an incomplete request.
+	// heldBytes is the memory reserved for the request while it is incomplete or waits for a budget.
 	heldBytes int32
 	// neededWindow is the amount of receive window that the request needs but has not been granted yet.
 	neededWindow int
@@ -217,7 +217,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		data = nil
 		if s.endLocked(nil); !s.over {
 			s.chargeLocked(b, chargeOf(size))
-			c.resumeLocked(b) // The answer may be shorter than its reservation, which leaves room for waiting calls.
+			c.resumeLocked(b) // The answer may be smaller than its reservation, which frees room.
 		}
 	}
 	c.mu.Unlock()

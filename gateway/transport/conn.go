@@ -54,7 +54,7 @@ type conn struct {
 	// freeResets is the number of RST_STREAM frames that the client may still send without penalty. Further resets
 	// count as idle frames. Each stream that the client opens adds one to freeResets.
 	freeResets int
-	// idleSince is the server tick at which idleFrames was last reset.
+	// idleSince is the server tick at which the first frame counted in idleFrames arrived.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
@@ -84,7 +84,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
-	// lastAnswers is the batch that most recently added an answer to this connection. Answers.Send clears the field.
+	// lastAnswers is the Answers batch that most recently added an answer to this connection. Answers.Send clears the
+	// field.
 	lastAnswers *Answers
 
 	sender

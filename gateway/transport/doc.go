@@ -6,9 +6,9 @@
 // # Why
 //
 // Most of the cost of a short call is overhead: goroutine wake-ups, allocations for headers, and writes to the socket.
-// Here one goroutine reads a connection and treats each read as a batch. It parses all frames, starts the calls that
-// are complete, and sends the immediate answers in one write. A header field is parsed once, when it enters the
-// connection's HPACK table, and calls with the same fields share the result.
+// In this package, one goroutine reads a connection and treats the data of each socket read as a batch. It parses all
+// frames, starts the calls that are complete, and sends the immediate answers in one write. A header field is parsed
+// once, when it enters the connection's HPACK table, and calls with the same fields share the result.
 //
 //	socket ── input ──> frames ──> calls ──> handlers
 //	                    receive.go   request.go  server.go, stream.go
@@ -80,10 +80,10 @@
 //
 // # Waits
 //
-// The list below names each wait, the event that ends it, and the tests that cover it. A call waits only if
-// something blocks it (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is
-// reset, its deadline passes, or the connection ends. Two timeouts limit the time without progress (stall.go).
-// The long timeout is Config.WriteTimeout. The short timeout is a twelfth of the long one.
+// The list below names each wait, the event that ends it, and the tests that cover it. A call waits only if something
+// blocks it (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
+// passes, or the connection ends. Two timeouts limit the time without progress (stall.go). The long timeout is
+// Config.WriteTimeout. The short timeout is a twelfth of the long one.
 //
 //  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts the call. If the client
 //     never reads, see 3. TestPostponedCallsResume.

@@ -21,7 +21,7 @@ const (
 	fieldTimeout
 	fieldEncoding
 	fieldLength
-	// fieldReserved belongs to gRPC or HTTP, and is ignored.
+	// fieldReserved is a field that gRPC or HTTP reserves for itself. It is ignored.
 	fieldReserved
 	// fieldBad is a field that makes the request malformed.
 	fieldBad

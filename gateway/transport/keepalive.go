@@ -25,8 +25,8 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping and reports whether the ping is allowed. If the server has sent anything on any call
-// since the previous ping, the strike count is reset. Otherwise, a ping that arrives too early adds a strike.
+// allow records a ping and reports whether the ping is allowed. A ping that arrives too early counts as a strike (see
+// maxStrikes). But if the server has sent anything on any call since the previous ping, the strikes are reset instead.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -66,12 +66,12 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of a probe. A probe is a ping that grpc-go uses to size its flow-control windows.
-// grpc-go sends a probe whenever it receives data and has no probe outstanding. If 42 KiB arrive before the
-// probe's ack, grpc-go widens its windows.
+// windowProbe is the payload of a probe. A probe is a ping that grpc-go uses to size its flow-control windows. grpc-go
+// sends a probe whenever it receives data and has no probe outstanding. If 42 KiB arrive before the probe's ack,
+// grpc-go widens its windows.
 //
-// The server delays the ack until it has sent probeBytes of output, or until the next tick. With immediate
-// acks, every small response would trigger a new probe and double the wake-ups on both sides.
+// The server delays the ack until it has sent probeBytes of output since the previous probe's ack, or until the next
+// tick. With immediate acks, every small response would trigger a new probe and double the wake-ups on both sides.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10

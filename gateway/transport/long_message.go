@@ -12,15 +12,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage is a message that is sent while it is being produced. Wait is its only method that may be called
-// concurrently with the others.
+// LongMessage is a message that is sent while it is being produced. Its methods must not be called concurrently, except
+// for Wait.
 //
-// The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the
-// call ends after the parts already sent. The client may automatically retry a call that fails with
-// Unavailable, so a handler may return that code only if it has changed nothing.
+// The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the call ends
+// after the parts already sent. The client may automatically retry a call that fails with Unavailable, so a handler may
+// return that code only if it has changed nothing.
 //
-// A stream may send any of its messages as a LongMessage. The stream is reset if its handler returns in the middle of
-// a message.
+// A stream may send any of its messages as a LongMessage. The stream is reset if its handler returns in the middle of a
+// message.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -89,7 +89,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether nearly all earlier parts have been sent. While Ready is false, Send buffers parts in memory.
+// Ready reports whether nearly all earlier parts have been sent, or the call has ended. While Ready is false, Send
+// buffers parts in memory.
 func (l *LongMessage) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()

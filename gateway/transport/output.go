@@ -35,7 +35,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a piece that is not copied into the output's buffer. The output only points to the piece.
+// reference is a piece that the output points to instead of copying it into its buffer.
 type reference struct {
 	piece
 	// at is the piece's position in output.b.

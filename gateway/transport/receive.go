@@ -35,7 +35,7 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // By now, every stream that the client opened before its ack is registered.
+		if c.heardClosing { // All streams opened before the ping's ack are now registered.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -378,7 +378,7 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Add the initial window only now, so that all SETTINGS frames of this read apply.
+	s.sendWindow += c.initialWindow // Add it only now, so that all SETTINGS frames read so far apply.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():

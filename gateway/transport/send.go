@@ -11,7 +11,7 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits the consecutive writes that the connection's reader goroutine or a handler makes itself.
+	// maxRounds limits how many consecutive writes the connection's reader or a handler performs on its own goroutine.
 	// After that many, a new goroutine takes over the writing.
 	maxRounds = 4
 )
@@ -85,8 +85,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the output without joining c.line. Half of each write is
-// reserved for the calls in c.line, so that new calls cannot starve them.
+// maySkipLineLocked reports whether a call may add to the output without waiting for its turn in c.line. Half of each
+// write is reserved for the calls in c.line, so that new calls cannot starve them.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -185,8 +185,8 @@ func (c *conn) sentLocked(s *Call) {
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
 		if p := &s.queue[0]; p.isRemainder && !c.copyOutput && (c.writing || c.out != nil) {
-			// The connection's pending output may still refer to an earlier part of p.buffer. So queue the buffer
-			// behind that output, to be freed once the output is written.
+			// The connection's pending output may still refer to an earlier part of p.buffer. So hand the buffer to the
+			// output, which frees it after the write.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
@@ -213,8 +213,8 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing. It does not block if the socket is
-// directly accessible. Otherwise, as with TLS, it may block on a small write.
+// flush writes the pending output, unless another goroutine is already writing. It does not block if it can use the
+// socket directly. If a layer such as TLS wraps the socket, flush does small writes itself and may block on them.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.

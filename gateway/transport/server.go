@@ -30,13 +30,15 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, is a decoder that does not copy: the decoded request may point into message, which is never
-	// overwritten. If Sharing returns false, it must leave request empty, and Codec decodes the message instead.
+	// Sharing is an optional decoder that does not copy: the decoded request may point into the message's bytes, which
+	// are never overwritten. If Sharing returns false, it must leave request empty, and Codec decodes the message
+	// instead.
 	Sharing func(message []byte, request any) bool
 	// Short is an optional encoder for answers of at most MaxShort bytes. It appends the encoded answer to b. If it
 	// returns false, the server uses Codec instead. Short runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
-	// Tap is called with the header of each call. It runs on the connection's reader and must not block.
+	// Tap is called with the header of each call. It runs on the goroutine that reads the connection, and must not
+	// block.
 	Tap tap.ServerInHandle
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor

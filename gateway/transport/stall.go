@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns how many of the call's queued bytes count against maxUnreadBytes. That memory limit is
-// shared by all streams and LongMessages. If the call is charged to a budget instead, the result is 0.
+// unbudgetedBytesLocked returns how many of the call's queued bytes count against maxUnreadBytes, the memory limit that
+// all streams and LongMessages share. It returns 0 if the call is charged to a budget instead.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -59,7 +59,8 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
-		// Data is still in flight, so the client has not stalled. It cannot open its window until the data arrives.
+		// Data is still in flight, so the client has not stalled. The client cannot open its flow-control window until
+		// the data arrives.
 		s.movedAt = now
 		return 0
 	}

@@ -18,8 +18,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// current holds the data that the handler is consuming. The unread part is current[at:]. Only the handler uses
-	// these three fields.
+	// current holds the data that the handler is consuming. The unread part is current[at:]. Only the handler uses the
+	// fields current, at and charged.
 	current []byte
 	at      int
 	// charged is the number of bytes that this stream has added to conn.unfinished.

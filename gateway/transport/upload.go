@@ -122,8 +122,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// To get a wider flow-control window, the call needs an upload turn. If no turn is free, the call does not queue
-	// for one until it has used half of its current window.
+	// To get a wider flow-control window, the call needs an upload turn (see uploads). If no turn is free, the call
+	// joins the queue, but only after it has used half of its current window.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
@@ -178,9 +178,9 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. A request larger than a stream's
-// window must get a turn before it is uploaded. maxUploads and maxUploadBytes limit the calls that have a turn
-// at the same time. Further calls wait in order.
+// uploads limits the memory that a connection spends on large requests. A request that is larger than a stream's
+// flow-control window needs an upload turn: permission to send the rest of its data. maxUploads and maxUploadBytes
+// limit the calls that have a turn at the same time. Further calls wait in order.
 type uploads struct {
 	// active counts the calls that have a turn. bytes is the sum of their uploadBytes.
 	active, bytes int

@@ -92,7 +92,7 @@ func (c Caller) Recheck(may Rule) error {
 		return nil
 	}
 	if !c.State.Enabled() {
-		// The caller's credentials were ignored so far.
+		// Authentication was off, so the caller's credentials were ignored. Identify the caller now.
 		now, err := c.authority.identify(c.call, st)
 		if err != nil {
 			return err
@@ -105,7 +105,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member has applied its first user or role since it identified the caller.
+// PredatesUsers reports whether the caller was identified before this member applied its first user or role. It returns
+// false if the member still has none.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

@@ -1,10 +1,10 @@
-// Package users identifies the caller of a request and checks its permissions. It also logs users in,
-// and writes changes of users and roles. storage/auth defines users, roles and tokens; package gateway
-// serves etcd's Auth service with this package, and translates its errors to gRPC.
+// Package users identifies the caller of a request and checks its permissions. It also logs users in, and writes
+// changes of users and roles. storage/auth defines users, roles and tokens; package gateway serves etcd's Auth service
+// with this package, and translates its errors to gRPC.
 //
-// A request is checked against the users and roles that this member has applied, which may be stale.
-// So the request carries the version of their table to the store (member.TableVersion). If a newer
-// version exists, the store refuses the request, and it is checked again ([Authority.Write]).
+// A request is checked against the users and roles that this member has applied, which may be stale. So the request
+// tells the store which version of the auth table was used (member.TableVersion). If a newer version exists, the store
+// refuses the request, and this package repeats the check ([Authority.Write]).
 //
 // # Invariants
 //

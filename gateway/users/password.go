@@ -85,9 +85,9 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Pause for as long as the comparison took. The call holds its seat in gateway/admission throughout, so the
-	// seat does no work for half of that time. Wrong guesses can therefore use at most half of the CPU time that
-	// is available for password checks.
+	// Pause for as long as the comparison took. The call keeps its concurrency slot (a seat in gateway/admission)
+	// during the pause, so the slot is idle half of the time. Wrong guesses can therefore use at most half of the CPU
+	// time that is available for password checks.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
 		// the call.

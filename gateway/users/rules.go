@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
-// request, because omitting the key would silently make the response incomplete.
+// Visible reports whether the caller may read key. If the permission was revoked during the request, Visible returns an
+// error. Just omitting the key would make the response incomplete without telling the client.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -202,9 +202,9 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// Once a stream has begun, it cannot be retried with newer users. So if the stream is linearizable, identify
-	// the caller again, using the latest users. Skip this step if this member has no users yet. In that case
-	// RecheckStream repeats the permission check once the first users appear.
+	// A stream that has begun cannot be retried after a change of users. So if the stream is linearizable, identify the
+	// caller again, using the latest users. Skip this step if this member has no users yet. In that case RecheckStream
+	// repeats the permission check once the first users appear.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

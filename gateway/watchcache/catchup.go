@@ -112,8 +112,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which it pays to sort a segment's events by key. Sorting saves
-// each watcher a scan of the whole segment.
+// minLaggingForSort is the minimum number of lagging watchers for which a segment's events are sorted by key. Sorting
+// saves each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
 // readWindow fills the rest of the chunk from the window.
@@ -121,7 +121,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
-	defer func() { clear(s.hits) }() // The hits would keep their events in memory after the window has dropped them.
+	defer func() { clear(s.hits) }() // Do not keep events in memory after the window has dropped them.
 	for {
 		next = max(next, p.seg.base+1) // The revisions from next to seg.base, if any, have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.

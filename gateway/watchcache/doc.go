@@ -1,7 +1,7 @@
-// Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in
-// gateway/doc.go). It also keeps the objects of listed resources, for reads. The storage calls
-// [Hub.Publish], gateway/watch_stream.go calls [Stream.Next], and reads pass through [Hub.CachingReader].
-// storage/history keeps old versions on disk, and is unrelated to the histories here.
+// Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in gateway/doc.go). It also
+// keeps the objects of listed resources, for reads. The storage calls [Hub.Publish], gateway/watch_stream.go calls
+// [Stream.Next], and reads pass through [Hub.CachingReader]. storage/history keeps old versions on disk, and is
+// unrelated to the histories here.
 //
 //	applier ── Publish ──> resources           a history of events for each, and its objects
 //	                         v
@@ -16,8 +16,8 @@
 //	                         │ watchers that are behind read on their stream's goroutine:
 //	                       window, else a history, else the store
 //
-// Events are not copied per watcher. A watcher is a cursor into the log of its span, and all
-// watchers share an [Event]. So a slow reader holds no more memory than the last result of Next.
+// Events are not copied per watcher. A watcher is a cursor into the log of its span, and all watchers share an [Event].
+// So a slow client pins only the last result of Next in the server's memory.
 //
 // A watcher is in one of three states:
 //
@@ -70,7 +70,6 @@
 //
 // # Concurrency
 //
-// Publish, Restored and Start may be called concurrently, but calls of Publish must be in revision
-// order. A [Stream] belongs to one goroutine, except for Poke. The events that it returns are
-// shared and read-only.
+// Publish, Restored and Start may be called concurrently, but calls of Publish must be in revision order. A [Stream]
+// belongs to one goroutine, except for Poke. The events that it returns are shared and read-only.
 package watchcache

@@ -54,9 +54,9 @@ type Config struct {
 	HistoryEvents int
 	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
 	HistorySizes map[string]int
-	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events.
-	// Previous values take at most a quarter of it. The default is 256 MiB. If the store is small, the hub keeps
-	// fewer events and previous values.
+	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events. Previous
+	// values take at most a quarter of MaxBytes. The default is 256 MiB. If the store is small, the hub keeps fewer
+	// events and previous values.
 	MaxBytes int64
 	// MaxPendingEvents limits the number of events in a span's log. If a single revision has more events than that,
 	// watchers read the revision from the window instead. The default is 1024.
@@ -128,8 +128,8 @@ type Hub struct {
 	// the window do.
 	resources resources
 
-	// fanned is the last revision that has been fanned out. Every watcher with new events up to this revision has
-	// been queued on its stream. See invariant 4 in doc.go. Writers must hold mu.
+	// fanned is the last revision that has been fanned out: every watcher with new events up to this revision has been
+	// queued on its stream. See invariant 4 in doc.go. mu must be held to change fanned.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -239,8 +239,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// If the window has a new segment, wake the hub even if there are no watchers. Otherwise the hub would stay at
-	// its old position, and so keep all later segments in memory.
+	// If the window has a new segment, wake the hub even if there are no watchers. Otherwise the hub's position would
+	// stay in an old segment. Each segment links to the next, so all later segments would stay in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check of h.watchers below sees the new watcher.
@@ -481,8 +481,8 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the smallest number of woken watchers for which a pass batches the responses. With fewer
-// watchers, batching is not worth its cost.
+// minFanOut is the minimum number of watchers that a pass must wake for the OnFanOut callbacks to run. The callbacks
+// let streams combine their responses into fewer socket writes. With fewer watchers, that is not worth its cost.
 const minFanOut = 8
 
 // announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes
@@ -552,8 +552,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// This pass wrote to len(h.touched) logs, so trim slightly more logs than that. Every log then soon gets its
-	// turn, and none keeps old events in memory for long.
+	// This pass wrote to len(h.touched) logs, so trim slightly more logs than that. Trimming then keeps up with
+	// writing, and no log keeps old events in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -577,8 +577,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked handles events that the window dropped before the hub read them. It ends all spans,
-// and their watchers catch up by themselves.
+// overrunLocked recovers after the window has dropped events that the hub had not read yet. It ends all spans, so their
+// watchers must catch up by themselves.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {

@@ -2,8 +2,8 @@ package watchcache
 
 import "sync/atomic"
 
-// Recent events are limited to a fraction of the store's size, so that a small store needs little
-// memory. Older events are read from the store.
+// The memory for recent events is limited to a fraction of the store's size, so that a small store needs little memory.
+// Older events are read from the store.
 const (
 	recentShare    = 32
 	minRecentBytes = 4 << 20

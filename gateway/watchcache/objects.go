@@ -256,8 +256,8 @@ type undoEntry struct {
 	kv  *mvccpb.KeyValue
 }
 
-// cursor implements mvcc.Cursor for a view. A view shows an earlier state of the tree, without the tree's
-// recent changes.
+// cursor implements mvcc.Cursor for a view of the objects at one revision. It iterates over a copy of the tree, and
+// undoes the changes made after that revision.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

@@ -2,15 +2,15 @@ package watchcache
 
 import "cmp"
 
-// Progress at revision R tells a client that all watchers of the stream have received everything up to R. The
-// client may resume from R. So R must be below every event that a watcher still lacks. It must also be at least
-// the highest revision that the client has seen (Stream.maxShown).
+// Progress at revision R tells a client that all watchers of the stream have received everything up to R. The client
+// may resume from R. So R must be below every event that a watcher still lacks. It must also be at least the highest
+// revision that the client has seen (Stream.maxShown).
 //
-// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however, there
-// may never be an R within both bounds. For example, watcher A has received revision 15 while 11 is pending for
-// watcher B. By the time B has received 11, A is at 17. So a request that cannot be answered sets a barrier, in
-// this example at 15. No watcher receives anything above the barrier until all watchers have reached it. That
-// happens quickly, unless a watcher is behind.
+// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however, there may never
+// be an R within both bounds. For example, watcher A has received revision 15 while 11 is pending for watcher B. By the
+// time B has received 11, A is at 17. So if a progress request cannot be answered, the stream sets a barrier, in this
+// example at 15. No watcher receives anything above the barrier until all watchers have reached it. There is no barrier
+// while a watcher is behind, because catching up may take long.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. Pending requests may share an
 // answer, but a newer request never delays an older one. As in etcd, the request is dropped if the stream has no
@@ -99,8 +99,9 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The reached revision cannot be reported: either the stream has no watchers, or a watcher that was added after
-		// the request starts above that revision. Continue with the newest request, if one is pending.
+		// The revision that the watchers have reached cannot be reported. Either the stream has no watchers, or a
+		// watcher was added after the request and starts above that revision. Continue with the newest request, if one
+		// is pending.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -130,9 +130,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// If getOrCreate returns nil, the publisher skips the event. The resource must then never exist, because its
-	// history would seem complete but lack that event. So use one version of the map for both the lookup and the
-	// maxResources check, and repeat both under the lock.
+	// If getOrCreate returns nil, the publisher skips the event. That is safe only if the resource does not exist and
+	// cannot be created. Otherwise its history would seem complete but lack the event. So use the same version of the
+	// map for the lookup and for the maxResources check, and repeat both under the lock.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -237,9 +237,9 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all). This frees about limit/4, which is enough to keep
-		// rounds rare. The smaller histories add up to at most limit/2, and the total exceeds limit, so the histories
-		// that are halved hold at least limit/2.
+		// Halve every history that is larger than limit/2/len(all). The other histories add up to at most limit/2, and
+		// the total exceeds limit, so the halved histories held at least limit/2. Each round thus frees about limit/4,
+		// so rounds are rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -250,7 +250,8 @@ func (rs *resources) shrinkHistories() {
 	}
 }
 
-// makeRoom enforces maxBytes. It evicts the least recently read objects first, and then the oldest events of r.
+// makeRoom brings the cache's size down to rs.maxBytes. It first evicts cached objects, starting with the least
+// recently read resource. If that is not enough, it drops the oldest events of r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {

@@ -111,8 +111,8 @@ func (sp *span) dropUpTo(rev int64) bool {
 	return sp.head < len(sp.log)
 }
 
-// dropLocked drops the n oldest events. Watchers that have not read them will
-// notice that their cursor is below base.
+// dropLocked drops the n oldest events. A watcher that has not read them will find its cursor below sp.base, and must
+// then catch up by itself.
 func (sp *span) dropLocked(n int) {
 	clear(sp.log[sp.head : sp.head+n])
 	sp.head += n

@@ -153,8 +153,8 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of those events.
 	bytes int
-	// pendingEvents is the number of events in the last Delivery. These events are included in the metric
-	// Hub.pending until Stream.finishDelivery counts them as sent and resets pendingEvents.
+	// pendingEvents is the number of events in the last Delivery. The metric Hub.pending includes these events until
+	// Stream.finishDelivery counts them as sent.
 	pendingEvents int64
 	// hits and recent are scratch space.
 	hits   []keyedEvent

@@ -20,8 +20,8 @@ type batch struct {
 	revision int64
 }
 
-// segment is a piece of the window. The publisher appends to the last segment. Readers need a lock only to find their
-// first segment.
+// segment is a piece of the window. The publisher appends to the last segment. A reader needs a lock only to find its
+// first segment, and then follows segment.next.
 type segment struct {
 	// base is the revision just before the segment. The segment's events are above base, and all earlier events are at
 	// or below it.

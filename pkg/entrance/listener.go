@@ -48,7 +48,7 @@ func underlying(c net.Conn) net.Conn {
 	return c
 }
 
-// hasSentData reports whether data has arrived on c. A connection that does not come from Listen counts as silent.
+// hasSentData reports whether data has arrived on c. It returns false if c does not come from Listen.
 func hasSentData(c net.Conn) bool {
 	known, ok := underlying(c).(*conn)
 	return ok && known.gotData.Load()

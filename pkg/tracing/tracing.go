@@ -32,8 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// A write that changed nothing waits until the epoch is confirmed, and until the changes that it saw are
-	// applied. Confirming marks the start of this wait, and Confirmed marks its end.
+	// A write that changed nothing has no raft entry. Instead, it waits for confirmation that the sequencer's epoch is
+	// still current, and for the changes that it read to be applied. Confirming marks the start of this wait, and
+	// Confirmed marks its end.
 	Confirming
 	Confirmed
 

@@ -23,8 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
 
-// Outbox answers another member's Fetch. The answer holds a new cursor, and then the requests that come after the given
-// cursor. It omits requests that were copied from other members.
+// Outbox answers another member's call of Config.Fetch. The answer holds a new cursor, followed by the requests that
+// come after the given cursor. The answer omits the requests that this member has copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor

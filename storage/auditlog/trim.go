@@ -62,8 +62,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes a
-// request if the history of the request's key does not reach back to the request's end.
+// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes each
+// request that ended before its key's history begins (Config.Horizon).
 //
 // The result is also a Unix time in minutes. No remaining request ended before that minute.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
@@ -98,8 +98,9 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are normally timestamps, but the clock was once far ahead. Since then, each new number has
-		// been the previous one plus 1. Such numbers do not show an entry's age, so keep a fixed number of entries.
+		// Sequence numbers are normally timestamps, but the last one is in the future, so the clock must once have been
+		// far ahead. Since then, each new number has been the previous one plus 1. Such numbers do not show an entry's
+		// age, so keep a fixed number of entries.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -63,8 +63,8 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.withNextRevision(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword sets a user's password. For a user that was created with NoPassword, ChangePassword only invalidates
-// the tokens.
+// ChangePassword sets a user's password. If the user was created with NoPassword, ChangePassword sets no password, and
+// only invalidates the user's tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {

@@ -1,11 +1,11 @@
 // Package auth contains etcd's users, roles and permissions.
 //
-// A [State] holds the rows of one table (see [Load]), and never changes. A change is checked
-// against a State, and returns the rows to write ([Write]). The caller replicates them and loads
-// the table again. Nothing here waits, reads files or uses a network.
+// A [State] holds the rows of one table (see [Load]), and never changes. A method such as [State.AddUser] checks a
+// change against the State, and returns the rows to write ([Write]). The caller replicates these rows and loads the
+// table again. Nothing here waits, reads files or uses a network.
 //
-// An [Identity] is a user name and the revision of the State that authenticated the user. It is
-// derived from a token ([Tokens]) or from a certificate.
+// An [Identity] is a user name and the revision of the State that authenticated the user. It is derived from a token
+// ([Tokens]) or from a certificate.
 //
 // # Invariants
 //

@@ -28,8 +28,8 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. Once it has returned true, a member that runs
-	// a release without signing keys can no longer rejoin the cluster.
+	// HaveTokenKeys reports whether all members have signing keys. After HaveTokenKeys has returned true, a member
+	// cannot rejoin the cluster if it runs an older release that lacks signing keys.
 	HaveTokenKeys() bool
 }
 

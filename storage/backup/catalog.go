@@ -26,7 +26,7 @@ type Catalog struct {
 	Backups []*Manifest
 	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
-	// Lines is sorted by the age of each line's newest backup. The line with the most recent backup comes last.
+	// Lines is sorted by each line's newest backup. The line with the most recent backup comes last.
 	Lines []*Line
 
 	repository *Repository
@@ -151,7 +151,7 @@ func (l *Line) Spans() (spans []Span) {
 
 // Hole is a range of missing revisions after a Span. The segments beyond the hole cannot be restored.
 //
-// A hole appears if a segment is lost, or if changes are compacted before the follower has stored them.
+// A hole appears if a segment is lost, or if changes are compacted before "pebbledash backup follow" has stored them.
 type Hole struct {
 	// From is the end of the Span that precedes the hole.
 	From Point

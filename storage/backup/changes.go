@@ -51,9 +51,9 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has freed some of the changes, so that the set may lack deletions. To make up for
-	// them, the set also lists the older versions that still exist. Such a set can restore only the revision in
-	// the To field.
+	// Gap is true if a compaction has removed some of the changes, so the set may lack deletions. To compensate, the
+	// set also lists the older versions that still exist. Such a set can restore only its last revision,
+	// ChangesHead.To.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.

@@ -1,8 +1,8 @@
-// Package backup keeps a cluster's backups and changes in a repository, and restores any moment that
-// they cover. A repository is a directory, or a bucket (storage/backup/s3).
+// Package backup keeps a cluster's backups and changes in a repository. It restores any moment (a revision or a time)
+// that they cover. A repository is a directory, or a bucket (storage/backup/s3).
 //
-// gateway/backupclient fills a repository, and storage/member makes a data directory from it.
-// storage/snapshot owns etcd's snapshot files.
+// gateway/backupclient fills a repository, and storage/member makes a data directory from it. storage/snapshot owns
+// etcd's snapshot files.
 //
 // # Terms
 //
@@ -43,8 +43,8 @@
 //	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
 //	locks/                  in a bucket: locks
 //
-// With a [Key], everything in backups/, files/ and changes/ is an age file. The layout is a file format,
-// and should not be changed.
+// With a [Key], everything in backups/, files/ and changes/ is an age file. The layout is a file format, and should not
+// be changed.
 //
 // # Invariants
 //

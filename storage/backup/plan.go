@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// Latest can be used in place of a backup ID to select the newest moment. It works only if all backups are from the
-// same cluster.
+// Latest can be used in place of a backup ID to select the newest state in the repository. It works only if all backups
+// are from the same cluster.
 const Latest = "latest"
 
 // Plan describes how to restore a moment.
@@ -111,7 +111,8 @@ type lineEnd struct {
 	Point
 	// plan leads to the line's newest restorable point.
 	plan *Plan
-	// hole is the gap between the point that lineEnd.plan reaches and lineEnd.Point. It is nil if there is no gap.
+	// hole holds the missing revisions that keep lineEnd.plan from reaching lineEnd.Point. It is nil if none are
+	// missing.
 	hole *Hole
 }
 
@@ -129,7 +130,8 @@ func (l *Line) end() lineEnd {
 // REQUIRES: in Catalog.Lines, the line of other comes before the line of e.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove that e is older, because a restore also lowers a cluster's revision. So
-	// compare the times too, unless e is just an unconfirmed backup, whose data may be stale.
+	// compare the times too. The exception is an unconfirmed backup without later segments: its data may be older than
+	// its time suggests.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -203,7 +205,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 // never counts as a jump.
 const minJump = time.Minute
 
-// jumpsOver reports whether the clock jumped over time t between step i and the next step.
+// jumpsOver reports whether a clock jump between step i and the next step skipped the time t.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {

@@ -219,8 +219,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Find the checksum that the change set has for from.Revision. If that checksum is not from.Sum, the change
-	// set belongs to another history.
+	// Find the change set's checksum for from.Revision. If it differs from the restored state's checksum (from.Sum),
+	// the change set belongs to another history.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -69,14 +69,14 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// A line may have ended in a disaster, which makes its last backup valuable. So keep the last backup of each
-	// line, unless it is older than every backup kept so far.
+	// A Line (one unbroken history of a cluster) may have ended in a disaster, which makes its last backup valuable. So
+	// keep the last backup of each Line, unless that backup is older than every backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Even if l is not the line of windowStart, a follower may have added segments to l that are newer than
+		// Even if windowStart belongs to another Line, "backup follow" may have added segments to l that are newer than
 		// windowStart. In that case, keep the backup that these segments build on.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {

@@ -15,7 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Segment is a change set that a follower has stored between backups. Its ChangesHead.Gap is never set.
+// Segment is a change set that "backup follow" has stored between backups. Its ChangesHead.Gap is never set.
 type Segment struct {
 	Line string
 	// After, To and Time are copied from the segment's ChangesHead.

@@ -132,8 +132,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole records a hole as damage in v. A hole is not damage if a compaction caused it and a backup follows
-// it. If checkHole cannot tell whether the hole is damage, it returns an error.
+// checkHole records the hole h as damage in v, unless a compaction caused the hole and a backup follows the hole. If
+// checkHole cannot tell whether the hole is damage, it returns an error.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -1,37 +1,34 @@
-// Package bolt writes database files of bbolt, etcd's store, as one sequential stream.
-// storage/snapshot uses it for snapshots in etcd's format. The package reads files only to check
-// their structure ([Check]); go.etcd.io/bbolt does all other reading.
+// Package bolt writes database files of bbolt, etcd's store, as one sequential stream. storage/snapshot uses it for
+// snapshots in etcd's format. The package reads files only to check their structure ([Check]); go.etcd.io/bbolt does
+// all other reading.
 //
 // # The format
 //
-// The format is that of bbolt v1.5.0 (internal/common: page.go, meta.go, bucket.go, inode.go) on a
-// little-endian machine. A file consists of pages of PageSize bytes:
+// The format is that of bbolt v1.5.0 (internal/common: page.go, meta.go, bucket.go, inode.go) on a little-endian
+// machine. A file consists of pages of PageSize bytes:
 //
 //	page 0, 1   two meta pages, each with the root, the page count and a checksum
 //	page 2      the list of free pages, which is empty
 //	page 3...   the trees of the buckets, then the tree of the bucket names
 //
-// Every page begins with 16 bytes: its number (8), its kind (2), its number of elements (2), and
-// its number of overflow pages (4). In a leaf or a branch, 16 bytes per element follow, and then
-// the keys and values:
+// Every page begins with 16 bytes: its number (8), its kind (2), its number of elements (2), and its number of overflow
+// pages (4). In a leaf or a branch, 16 bytes per element follow, and then the keys and values:
 //
 //	leaf     flags (4), position (4), length of the key (4), of the value (4)
 //	branch   position (4), length of the key (4), page (8)
 //
-// A position is relative to its element. A branch refers to each child page by that page's first
-// key.
+// A position is relative to its element. A branch refers to each child page by that page's first key.
 //
 // # Two passes
 //
-// The meta pages come first in the file. But they hold the root and the page count, which are known only at
-// the end. So the rows are produced twice: [Plan] counts pages, and [Write] writes them. A tree is built from
-// the leaves up. A page is written as soon as it is full, after its children. At most one page per level of a
-// tree is in memory.
+// The meta pages come first in the file. But they hold the root and the page count, which are known only at the end. So
+// the rows are produced twice: [Plan] counts pages, and [Write] writes them. A tree is built from the leaves up. A page
+// is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
 //
-// If rows are expensive to produce in order, Plan needs only their number and size ([Writer.Reserve]).
-// It then reserves pages for the worst case. The pages that stay unused are placed after all buckets,
-// as overflow pages of the last bucket's root page. They need no entry in a free list, because bbolt
-// frees them when it rewrites that root page.
+// If rows are expensive to produce in order, the caller may give Plan only their number and size ([Writer.Reserve]).
+// Plan then reserves pages for the worst case. The pages that stay unused are placed after all buckets, as overflow
+// pages of the last bucket's root page. They need no entry in a free list, because bbolt frees them when it rewrites
+// that root page.
 //
 //	... | bulk | other buckets, the last one's root | left over | names
 //

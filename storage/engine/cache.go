@@ -16,8 +16,8 @@ const (
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
-	// A full cache doubles in size if it has more than busyMisses misses per second. At that rate, the misses cost
-	// about 1% of a CPU.
+	// The cache doubles in size if it is filling up and has more than busyMisses misses per second. At that rate, the
+	// misses cost about 1% of a CPU.
 	busyMisses = 2000
 	// The cache shrinks by a quarter when the misses per second have stayed below calmMisses for calmTime.
 	calmMisses = 200
@@ -39,8 +39,8 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
-	// unreserve releases the cache space that limitLocked last reserved. Reserving space is how limitLocked shrinks
-	// the cache.
+	// unreserve releases the space that limitLocked last reserved. limitLocked shrinks the cache by reserving space in
+	// it.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64

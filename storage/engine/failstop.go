@@ -53,9 +53,9 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, but is for errors that Pebble itself treats as fatal. Unlike fail, it also stops the
-// deletion of files. The reason is that a running LSM compaction may still record its result in a manifest
-// that Pebble will not read after a restart. Pebble then still needs the compaction's input tables.
+// abort is like fail, but is for errors that Pebble itself treats as fatal. Unlike fail, it also stops the deletion of
+// files. Otherwise a running LSM compaction could delete tables that Pebble needs after a restart: the compaction may
+// record its result in a manifest that Pebble will never read, and then delete its input tables.
 //
 // The fail method allows deletions, so that Pebble can remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {

@@ -232,8 +232,7 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether the file of table t is known. That is so if t has a file of its own, or if t is part
-// of a backing file that is in the listing.
+// backed reports whether table t has a file of its own, or is part of a backing file that is in the listing.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart

@@ -10,11 +10,11 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size that a manifest must reach before Pebble starts a new one. If the manifest then
-	// has fewer changes than the database has files, Pebble lets it grow further.
+	// manifestBytes is the size that a manifest must reach before Pebble starts a new one. Pebble lets a manifest grow
+	// beyond this size while it has fewer changes than the database has files.
 	//
-	// The limit is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default
-	// of 128 MiB, Open can take 1.2 GB of memory and 20 s.
+	// The limit is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
+	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
 	// longManifest is the size at or above which Open shortens a manifest (see shortManifest). Earlier releases
 	// may have left such long manifests, because they used Pebble's default size limit.

@@ -33,7 +33,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Block calls of Replace. Pebble panics if rows in the view are replaced before they have been flushed.
+	// Keep Replace from running. Pebble panics if rows in the view are replaced before they have been flushed.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

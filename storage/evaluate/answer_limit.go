@@ -27,7 +27,7 @@ func MaxAnswer(ctx context.Context) int {
 
 type repeatKey struct{}
 
-// WithRepeat marks a read as a repeat, so that caches do not count the same request twice.
+// WithRepeat marks a read as a repeat of an earlier attempt, so that caches do not record two misses for one request.
 func WithRepeat(ctx context.Context) context.Context {
 	return context.WithValue(ctx, repeatKey{}, true)
 }
@@ -38,7 +38,7 @@ func IsRepeat(ctx context.Context) bool { return ctx.Value(repeatKey{}) != nil }
 // answerFits reports whether res is within the size limit set by WithMaxAnswer.
 func (r *request) answerFits(res *Result) bool {
 	if !r.multiOp && len(res.PrevKVs) < 2 {
-		return true // A single key and value always fit.
+		return true // A single key and its value are exempt from the limit.
 	}
 	limit := MaxAnswer(r.ctx)
 	return limit == 0 || res.Bytes() <= limit

@@ -9,16 +9,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may delete any number of keys, and other requests wait while it is evaluated. So
-// evaluation lists at most Limits.Listed keys. If there are more:
+// A request may delete any number of keys, and other requests wait while it is evaluated. So evaluation deletes at most
+// Limits.Listed keys one by one. If there are more:
 //
 //  1. Do returns an UncountedError. The request had no effect.
-//  2. The caller counts the keys (UncountedError.Count) while the group continues, and retries with the
-//     counts in the context.
-//  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does not
-//     list its keys (mvcc.BulkDelete).
-//  4. If there are too many changes to examine, the caller counts again. The new count is usually faster. If
-//     several attempts fail, each further one may examine more changes (keyCount.recountLimit).
+//  2. The caller counts the keys (UncountedError.Count) while the group serves other requests. It
+//     then retries with the counts in the context.
+//  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does
+//     not list its keys (mvcc.BulkDelete).
+//  4. If there are too many changes to examine, the caller counts again. That is usually faster than
+//     the first count. After several failed attempts, each further attempt may examine more changes
+//     (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -168,8 +169,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst looks for DeleteRange ops in the transaction whose keys have not been counted yet. If it finds
-// any, it returns a single *UncountedError that covers all of them.
+// countFirst looks for the transaction's DeleteRange ops that still need a key count. If it finds any, it returns a
+// single *UncountedError that covers all of them.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {

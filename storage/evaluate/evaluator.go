@@ -42,8 +42,9 @@ type Config struct {
 	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
 	// the state's compacted revision is used.
 	//
-	// NB: Compacted must return that revision even before the compaction takes effect. Otherwise evaluation could log a
-	// second compaction at a lower revision, and no replica could apply that entry.
+	// NB: a compaction takes effect some time after core has applied it. Compacted must already return its revision
+	// during that time. Otherwise evaluation could log a second compaction at a lower revision, and no replica could
+	// apply that entry.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.

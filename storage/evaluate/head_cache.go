@@ -12,8 +12,8 @@ const headOverhead = 96
 // heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the
 // store would dominate their cost.
 //
-// The cache stays up to date, because the Evaluator normally sees every write to the group. Any other write is followed
-// by Evaluator.Reset.
+// The Evaluator keeps the cache up to date with the writes that it evaluates. Any write to the group that bypasses the
+// Evaluator is followed by Evaluator.Reset.
 type heads struct {
 	// The cache has two generations. When the young generation is full, it replaces the old one.
 	young, old map[string]headOrNone

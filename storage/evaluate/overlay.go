@@ -113,8 +113,7 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is returned in place of a version if that version is not applied yet and a BulkDelete has already
-	// deleted it.
+	// tombstone is returned in place of an unapplied version that a BulkDelete has deleted.
 	tombstone *version
 }
 

@@ -166,9 +166,9 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a list reads before it yields the processor. Without yielding, a list
-// would run for several milliseconds before Go preempts it. A write needs only 10 µs of work, but it could
-// lose several milliseconds at every handoff between goroutines.
+// yieldEvery is the number of keys that a range read visits before it yields the processor. Without yielding, the read
+// would run for several milliseconds before Go preempts it. A concurrent write needs only 10 µs of work, but could wait
+// several milliseconds for a processor at every handoff between goroutines.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

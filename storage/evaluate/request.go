@@ -160,7 +160,7 @@ func (c *change) encode(e *mvcc.Effects) {
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if r.s.yielding {
-			return // Do not recover: the panic comes from raft, and raft must not continue.
+			return // Do not recover: raft panicked in Config.Meanwhile, and must stop.
 		}
 		if cause := recover(); cause != nil {
 			if r.s.cfg.Panicked != nil {

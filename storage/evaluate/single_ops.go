@@ -134,7 +134,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // A retry already knows that the request has too many keys.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, skip the scan: there are too many keys.
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
 		}
@@ -205,9 +205,9 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only the applied state. So the read must wait until all changes up to
-	// that revision are applied. Only this stage needs to be checked: no other stage can have a change in flight at
-	// or below r.head.
+	// A read at an explicit revision sees only the applied state. So the read must wait until all changes up to that
+	// revision are applied. Checking r.s is enough: no other Evaluator or MultiGroup can have a change in flight at or
+	// below r.head.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

@@ -156,7 +156,7 @@ func (s *stage) step() {
 	}
 }
 
-// yield calls Config.Meanwhile. If that call panics, s.yielding stays set.
+// yield calls Config.Meanwhile. If that call panics, s.yielding stays set, which tells request.evaluate not to recover.
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()

@@ -170,7 +170,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // A long entry or a fence starts a new batch. revline must see earlier entries before a fence.
+			break // Long entries start a new batch. So do fences; see Line.Applied.
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()
@@ -202,7 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	answered := 0
 	var later []*Proposal
 	// Remove the entries from a.flight only now that their effects are readable. A request that changes nothing may
-	// have seen these effects during evaluation. Its answer is delayed only while the entries are in a.flight.
+	// have seen these effects during evaluation, and waits only until the entries leave a.flight. Removing them earlier
+	// would let that request be answered too soon.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

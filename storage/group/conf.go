@@ -149,8 +149,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// MakeSole's forced changes carry no member row. When such a change adds the remaining member, keep that
-	// member's existing row.
+	// MakeSole's forced changes carry no member row. So when a forced change adds a member, keep that member's existing
+	// row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: the row of a removed member is emptied, not deleted.
@@ -206,18 +206,19 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether id is the only voter, and this replica is no longer part of the group. Every committed
-// entry in this replica's log is then on that voter's disk, so this replica may vote for it without comparing logs.
+// isLastVoter reports whether id is the only voter and this replica has been removed from the group. If so, every
+// committed entry in this replica's log is also on that voter's disk, and this replica may vote for the voter without
+// comparing logs.
 //
-// The voter asks for the vote if it does not know that the removal is committed. A refusal would leave the group
-// without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
+// The voter needs this replica's vote if it does not know that the removal is committed. A refusal would leave the
+// group without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The log may hold a configuration change that is not applied yet, for example on a joining member. Only written
-	// entries can be checked, so return false while writes are pending. The candidate will ask again.
+	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search for
+	// one below sees only written entries, so return false while writes are pending. The candidate will ask again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of the data. It
-	// keeps the samples at least eight bytes apart on average.
+	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of its input. At
+	// that length, the samples are eight bytes apart on average.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

@@ -121,7 +121,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 	l.mu.Lock()
 	applied := store.Applied().Index
 	lower, upper := applied+1, l.last+1
-	err = l.checkAppliedLocked(applied) // Otherwise MakeSole could append entries at or below the applied index.
+	err = l.checkAppliedLocked(applied) // MakeSole must not append entries at or below the applied index.
 	l.mu.Unlock()
 	if err != nil {
 		return nil, err

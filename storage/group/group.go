@@ -52,9 +52,9 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because
-	// all groups share one send queue per member, and a full queue drops messages (storage/peer). While raft has
-	// only a short placeholder for an entry (placeholder.go), the entry's real size is not counted.
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because all
+	// groups share one send queue per member, and a full queue drops messages (storage/peer). If raft holds a
+	// placeholder for an entry (placeholder.go), it counts the placeholder's size instead of the entry's.
 	maxInflightBytes = 16 << 20
 )
 
@@ -382,8 +382,9 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it would wait for the queue to double,
-	// which cannot happen once the queue is more than half full.
+	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise dropAbandoned would wait for the queue's
+	// length to double, which cannot happen once the queue is more than half full.
+	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
 	if g.seq.epoch == 0 {
@@ -544,10 +545,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8), because a restart can make a
-	// member forget only its latest configuration change. The previous change is known to be committed: a leader
-	// proposes a change only after the previous one has committed, so the append with the new change also carries
-	// a commit index that covers the previous one.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). After a restart, a member may have
+	// forgotten that its latest configuration change is committed, but it still knows that the earlier ones are. The
+	// reason is that a leader proposes a change only after the previous change has committed. So the append that
+	// carries a change also carries a commit index that covers the previous change.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -595,8 +596,8 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the largest batch size for which the group's loop applies the batch without the applier.
-// Handing such a small batch to the applier would take longer than applying it.
+// fewRequests is the maximum number of requests in a batch that the group's loop applies inline. Handing such a small
+// batch to the applier would take longer than applying it.
 const fewRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
@@ -731,8 +732,8 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 			return err
 		}
 	}
-	// Flush the state before creating the log. The log starts after the state's applied index, so it could not
-	// rebuild the state after a crash.
+	// Flush the state before creating the log. The log starts after the state's applied index, so if a crash lost the
+	// state, the log could not rebuild it.
 	if err := flushState(); err != nil {
 		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}

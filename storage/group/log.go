@@ -184,11 +184,11 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that the log's entries prove to be committed. The argument must be
-// a committed index.
+// knownCommitted returns the highest index that is known to be committed. It starts from index, which must be
+// committed, and raises it if the log's entries prove that a later index is committed.
 //
-// Older versions of this program did not write the commit index with the entries, so for their logs it has to
-// be inferred.
+// Older versions of this program did not write the commit index with the entries, so the commit index of their logs has
+// to be inferred.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.

@@ -145,8 +145,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
 			// Members learn the commit index from the leader's message that carries this entry. But a new leader might
-			// not know the commit index until it has committed an entry of its own term. So if the term has changed,
-			// call SpreadCommitIndex again.
+			// not know the commit index until it has committed an entry of its own term. So if this entry's term
+			// differs from appliedTerm, call SpreadCommitIndex again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -219,8 +219,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the number of entries while another member is the raft leader. A leader needs no such
-	// limit, because it appends only one entry at a time.
+	// maxForwarded limits the number of entries while another member is the raft leader. The limit is not needed while
+	// this replica leads, because it then appends only one entry at a time.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -371,9 +371,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm the epoch with core even if an entry is in flight. The commit of that entry does not prove that the
-	// epoch is current: the entry can commit after a newer sequencer has acknowledged writes. The answers to ps
-	// would then not reflect those writes.
+	// Confirm the epoch with core even if an entry is in flight. Waiting for that entry to commit is not enough: it can
+	// commit after a newer sequencer has acknowledged writes, and the answers to ps would miss those writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

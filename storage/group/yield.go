@@ -22,7 +22,7 @@ func (g *Group) yieldToRaft() {
 	g.handleReady()
 }
 
-// handleRaft processes the raft messages in box, and queues the read requests in box.
+// handleRaft processes the raft messages in box, and adds box's read requests to g.reads.waiting.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

@@ -32,7 +32,7 @@ type cut struct {
 	keep int64
 }
 
-// bounds returns the engine's key ranges of the versions that the cut covers.
+// bounds returns the ranges of engine keys that the cut covers.
 func (c *cut) bounds(a *Store) (all []engine.Range) {
 	for at, p := range a.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
@@ -198,8 +198,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, which must not be read after this function has returned. So call
-		// findReplacing outside a.do: if a.do fails, its callback may keep running.
+		// findReplacing reads the member's state, and must not outlive forEachRow. So call it outside a.do, whose
+		// callback may keep running after a.do has failed.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}

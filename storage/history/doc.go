@@ -1,16 +1,15 @@
-// Package history keeps the versions of keys that compactions free, up to an age and a size that the operator
-// sets. Old versions can thus be shown and restored after etcd clients can no longer read them.
+// Package history keeps the versions of keys that compactions free, up to an age and a size that the operator sets. Old
+// versions can thus be shown and restored after etcd clients can no longer read them.
 //
-// The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it
-// fails, or its disk is full, the member continues without it.
+// The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it fails,
+// or its disk is full, the member continues without it.
 //
-// Client writes do not touch the history. The state holds each version until a compaction frees it. The
-// background scrub then passes the version to the history before it deletes it. A scrub reads many
-// versions at once in key order, which is also the history's order, so versions are streamed into new tables
-// without being buffered.
+// Client writes do not touch the history. The state holds each version until a compaction frees it. The background
+// scrub then passes the version to the history before it deletes it. A scrub reads many versions at once in key order,
+// which is also the history's order, so versions are streamed into new tables without being buffered.
 //
-// storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the
-// requests that name the users of changes.
+// storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the requests
+// that show which user made each change.
 //
 // # Files
 //
@@ -37,10 +36,10 @@
 //	's' slot (4)  resource @to.group        see Usage: varints
 //	'v' slot (4)  user key @main.sub        the version, as storage/mvcc has it in 'k'
 //
-// A slot is a period of ten minutes. A version belongs to the slot in which it was replaced. A tombstone
-// belongs to the slot in which it was written. Rows are sorted by slot, so expiry drops whole tables. A slot is
-// deleted as a whole, unless it takes up a large share of the size limit (cut.go). A 'd' row holds the time up
-// to which versions may be missing (trim.go). The layout is part of the file format, and should not be changed.
+// A slot is a period of ten minutes. A version belongs to the slot in which it was replaced. A tombstone belongs to the
+// slot in which it was written. Rows are sorted by slot, so expiry drops whole tables. A slot is deleted as a whole,
+// unless it takes up a large share of the size limit (cut.go). A 'd' row holds the time up to which versions may be
+// missing (trim.go). The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //

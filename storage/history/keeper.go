@@ -77,8 +77,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has had no write since revision times were first recorded. This can happen after a restore.
-			// Put its versions into the current slot. They are older than that slot, so a read will find them there.
+			// The group has had no write since revision times were first recorded. This can happen after a restore. Put
+			// its versions into the current slot. They may belong to an earlier slot, but ReadSince still finds them,
+			// because it reads all slots from its start time on.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}

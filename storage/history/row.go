@@ -38,7 +38,7 @@ func (s slot) table(dst []byte, table byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
 }
 
-// bounds returns the engine's bounds of the slot's versions.
+// bounds returns the range of engine keys that holds the slot's versions.
 func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }

@@ -90,7 +90,7 @@ type Store struct {
 	Versions, Bytes atomic.Int64
 	// Lost counts the scrubs whose versions could not be kept.
 	Lost atomic.Int64
-	// Slots counts how often a slot was deleted, in whole or in part.
+	// Slots counts the deletions of slots, whether whole or partial.
 	Slots atomic.Int64
 	// tables is a counter that numbers the table files as they are written.
 	tables atomic.Int64

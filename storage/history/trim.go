@@ -11,11 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds a time for one class. Versions of that class from before this time may be missing. The time
-// is 0 if no version is missing, and the special value Latest while the class has no history.
+// A 'd' row holds a time for one class. Versions of that class from before this time may be missing. The time is 0 if
+// no version is missing. It is Latest while the history is turned off for the class.
 //
-// If the operator removes the limits that were set for a resource, its row stays, because the operator may set
-// the limits again.
+// If the operator removes a resource's own limits, the resource's row stays, because the limits may be set again.
 
 // retentionMargin is how long a slot is kept past its retention. It allows for clock skew between sequencers, and for
 // the one-second precision of revision times.
@@ -52,7 +51,7 @@ func (a *Store) changeLimits() error {
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // The class had no limits of its own, so use the time for the common limits.
+			t = a.forgotten[""] // The class had no limits of its own, so use the common class's time.
 		}
 		if !does {
 			t = Latest
@@ -201,7 +200,7 @@ func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int6
 	return nil, nil
 }
 
-// pieceBounds returns the engine's bounds of a piece within a slot.
+// pieceBounds returns the range of engine keys that holds a piece's versions in slot s.
 func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(a.classes.pieces[piece].start))
 	if piece+1 < len(a.classes.pieces) {

@@ -60,8 +60,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds to u the counts that are already stored in the usage row at key, if any. Such a row exists
-// if an earlier scrub reached the same revision, which can happen after a snapshot.
+// addWritten adds to u the counts that are already stored in the usage row at key, if any. The row exists if an earlier
+// scrub ended at the same revision, which can happen after this member has received a snapshot.
 func (a *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := a.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {

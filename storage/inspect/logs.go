@@ -15,7 +15,7 @@ type logs interface {
 	Close() error
 	// check reads all logs, and returns an error if they are damaged.
 	check() error
-	// reportUnknownGroups reports the data of unknown groups.
+	// reportUnknownGroups calls report for each group that has log data but is not in known.
 	reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error
 }
 

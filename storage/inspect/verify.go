@@ -137,7 +137,7 @@ func verifyLog(store *mvcc.Store, g *Group, reportf func(string, ...any)) error 
 	return nil
 }
 
-// reportUnknownGroups reports the data of unknown groups.
+// reportUnknownGroups calls report for each group that has data in the directory but is not a group of the cluster.
 func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	known := map[mvcc.GroupID]bool{}
 	for _, g := range d.routes.Groups() {

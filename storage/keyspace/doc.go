@@ -1,11 +1,10 @@
 // Package keyspace presents the states of all groups as one key space: reads, events and checksums over any keys,
-// whichever groups own them. storage/route determines which group owns a key, and storage/mvcc keeps the state of
-// each group.
+// whichever groups own them. storage/route determines which group owns a key, and storage/mvcc keeps the state of each
+// group.
 //
-// A [Space] does not choose revisions. It must be read at a revision up to which everything is
-// applied here, in all groups that the read touches. That is the member's closed revision, or one
-// that the sequencer has named (docs/protocol.md, 5). Evaluation also reads the newest state, but
-// only of groups that it holds during the read.
+// A [Space] does not choose revisions. The caller must choose one that this member has fully applied in all groups that
+// the read touches: the member's closed revision, or a revision given by the sequencer (docs/protocol.md, 5). The
+// evaluation of a request may also read a group's newest state, but only while it holds that group.
 //
 // # Invariants
 //

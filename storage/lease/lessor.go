@@ -227,8 +227,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Promote only when resuming. Promoting makes expired leases renewable again. But a revocation that is in
-	// flight when the pause begins will still be applied, so its lease must not be renewed.
+	// Call promoteLocked only when resuming, because it makes expired leases renewable again. When a pause begins, a
+	// revocation may be in flight. That revocation will still be applied, so its lease must not be renewed.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}

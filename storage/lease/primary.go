@@ -160,8 +160,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		case left <= 0:
 			// The lease's time is up, so it needs no checkpoint. If a late renewal comes, renew schedules one.
 		case left >= l.effectiveTTL():
-			// Skip the checkpoint, because the lease has been renewed. A new primary would give the lease its
-			// effective TTL, which is no more than the lease has left now.
+			// The lease has been renewed, so skip the checkpoint. Even without it, a new primary would give the lease
+			// no more time than it has left now.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -180,7 +180,7 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	for _, r := range batch {
 		l := le.leases[r.ID]
 		if l == nil || !l.checkpointing {
-			continue // The lease was revoked, or the batch is from an earlier epoch.
+			continue // The lease was revoked, or the batch predates Promote or Demote.
 		}
 		l.checkpointing = false
 		switch {

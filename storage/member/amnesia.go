@@ -10,16 +10,14 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a founding member out of raft if its log is unused, until enough peers confirm that the
-// member has never served. An unused log may mean that the member has lost its data. Such a member has
-// forgotten its votes and the writes that it acknowledged, so it could help to elect a leader that lacks those
-// writes.
+// amnesiaGuard keeps a founding member with an unused log out of raft, until enough peers confirm that the member has
+// never served. An unused log may mean that the member has lost its data. Such a member has forgotten its votes and the
+// writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// A peer with different routes cannot confirm, because the two members would store the same key in different
-// groups.
+// A peer with different routes cannot confirm, because the two members would store the same key in different groups.
 //
-// checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the
-// member start if no peer answers.
+// checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the member
+// start if no peer answers.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -53,8 +51,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks another member whether this member has served before. If this member has served, confirm stops
-// it. If confirm returns an error, the caller must ask again.
+// confirm asks another member whether this member has served before, and stops this member if it has. If confirm
+// returns an error, the caller must ask again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil

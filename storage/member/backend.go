@@ -53,7 +53,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last decision that the group had completed when it applied its most recent fence.
+	// completed is the ID of the last multi-group change that the group had completed when it last applied an epoch's
+	// fence.
 	completed atomic.Uint64
 }
 

@@ -16,7 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup's mark is not part of this cluster's history, or too old to be confirmed.
+// ErrDiverged means that a backup's mark is not part of this cluster's history, or that the mark is too old to be
+// checked.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
 // lineage identifies a cluster's history. Its JSON is stored in backup.Mark.Lineage, and is part of the file format.

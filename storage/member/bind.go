@@ -113,11 +113,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the member
-// ought to join a running one.
+// checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the member ought to join
+// a running one.
 //
-// If the new cluster can still form, checkNotMeantToJoin returns nil. In that case it may be another member
-// that has the wrong flags, and one misconfigured member must not keep the others from starting.
+// If the new cluster can still form, checkNotMeantToJoin returns nil. The wrong flags may then be another member's, and
+// one misconfigured member must not keep the others from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

@@ -30,7 +30,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	switch err := m.Err(); {
 	case err != nil:
 		return err
-	case !opened.finished() || opened.err == nil: // Opening may have succeeded just after Open gave up.
+	case !opened.finished() || opened.err == nil: // opened.err is nil if opening succeeded just after Open gave up.
 		return fmt.Errorf("member: stopped while opening its data: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)
@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // The task may be stuck in the handover, and not have called m.stop.
+		m.stop() // The task may be stuck in the handover, before its own m.stop.
 	})
 	return err
 }

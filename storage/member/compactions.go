@@ -42,8 +42,8 @@ func (c *compactions) decide(rev int64) {
 
 // advance makes a compaction effective once every revision up to it is published.
 func (c *compactions) advance() {
-	// Wait until the revisions are published, not just applied. The events of a bulk delete are read from the store
-	// when they are published, so a compaction must not free them earlier.
+	// Wait until the revisions are published, not just applied. Publishing a bulk delete reads its events from the
+	// store, so a compaction must not free the deleted versions before then.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return

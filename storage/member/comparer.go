@@ -100,8 +100,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Some members have a different compacted revision, so compare only their live keys. If no majority agrees
-		// on the live keys, repeat the comparison with all members.
+		// Some members have a different compacted revision, so compare only their live keys. If that yields no agreeing
+		// majority, compare again, and this time wait for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err

@@ -72,7 +72,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			hashes[id] = ^own.Hash // Force a mismatch: that member compacted beyond the cluster's revision.
+			hashes[id] = ^own.Hash // Force a mismatch: that member has compacted at a future revision.
 		}
 	}
 	different := outvoted(hashes)

@@ -215,7 +215,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("data directory %s is new, and cannot be initialized: %w", d.dir, err)
 	}
 	if want.Joined {
-		want.Voters = nil // Decoding yields nil, so an empty slice would not compare equal.
+		want.Voters = nil // Match decodeVersion, which returns nil for an empty list.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// Only a founding member starts at the format level LogFileFormats. A joining member takes the cluster's level
@@ -231,8 +231,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd puts a file where etcd would create a directory. Otherwise an etcd that is started here by mistake, as by
-// "kubeadm upgrade" without patches, would ignore our data and serve an empty store.
+// blockEtcd puts a file where etcd would create a directory. This keeps etcd from starting here by mistake, for example
+// after "kubeadm upgrade" without patches. etcd would ignore Pebbledash's data and serve an empty store.
 //
 // A member must be able to start on a full disk, so an error is only logged.
 func (d *DataDir) blockEtcd() {
@@ -467,9 +467,9 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir
-// ignores such an error for a parent that it has not changed: an earlier process cannot have created an entry
-// there either, so there is nothing to sync.
+// cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir ignores
+// this error for a parent that it has not changed. An earlier process cannot have created an entry in such a directory,
+// so there is nothing to sync.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

@@ -92,7 +92,7 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// dbSample holds the figures that Pebble cannot report while its disk hangs.
+// dbSample holds the statistics that are read from Pebble. Reading them can block if the disk hangs.
 type dbSample struct {
 	state, logs *engine.Metrics
 	// groupBytes maps the name of a group to its size on disk.

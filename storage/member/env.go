@@ -23,7 +23,8 @@ type env struct {
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet released.
+	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
+	// env.release.
 	workers sync.WaitGroup
 	// startMu is read-locked while a worker is added. Member.close briefly write-locks it after stopCtx has ended, so
 	// that no worker starts later.
@@ -98,8 +99,8 @@ func (e *env) withDatabases(ctx context.Context, fn func(context.Context) error)
 	return fn(e.untilStop(ctx))
 }
 
-// untilStop is a context for long reads that poll Err. Its Err returns group.ErrStopped once the member has
-// stopped.
+// untilStop is a context for long reads that check ctx.Err periodically. Its Err method returns group.ErrStopped once
+// the member has stopped.
 type untilStop struct {
 	context.Context //nolint:containedctx // The type is itself a context.
 	stop            context.Context

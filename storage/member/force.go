@@ -95,7 +95,7 @@ func (be *backend) entriesToKeep() ([]uint64, error) {
 // such a peer must not be accepted.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		return true // Before this member is the sequencer, the old members might still be listed.
+		return true // Old members may be listed until this member becomes the sequencer.
 	}
 	// Distrust an unknown ID, because the old cluster may have added members while this member was down. The ID 0
 	// is an exception: it stands for an anonymous caller.
@@ -103,12 +103,12 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
-// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member in a state from
-// which it must not serve. In such a state, either the member has only part of a change, or its compacted
-// revision is above its current revision.
+// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member in a state from which it
+// must not serve. In such a state, either the member has only part of a change, or its compacted revision is above its
+// current revision.
 //
-// The check runs when an epoch begins. forceNewCluster cannot make it, because the raft logs have not been
-// applied yet when forceNewCluster runs.
+// The check runs when an epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs are
+// applied.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil

@@ -227,7 +227,8 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b.Submit()
 }
 
-// addIncoming adds a forwarded call to the batch. It returns false unless the call is a short write to one group.
+// addIncoming adds a forwarded call to the batch, and reports whether it did. It adds only short writes to a single
+// group.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
 	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
@@ -276,7 +277,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 			continue
 		}
 		if p.Context().Err() != nil {
-			p.GiveUp() // This counts the write as abandoned.
+			p.GiveUp() // GiveUp increments the count of abandoned writes.
 		}
 		switch {
 		case err != nil:

@@ -131,7 +131,8 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 		if to == ho.id.MemberID || !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect() {
 			return
 		}
-		// Stay until every group has a leader other than this member. The elections may need this member's vote.
+		// Wait until every group has a leader other than this member, because the elections may need this member's
+		// vote.
 		moved := true
 		for _, r := range ho.backend.replicas[1:] {
 			if leader := r.Status().Leader; leader == 0 || leader == ho.id.MemberID {
@@ -159,8 +160,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 }
 
 // serveLeaving handles the announcement that member id is stopping. It returns once both of these are true:
-//   - Member id no longer leads core.
-//   - Member id has answered all calls for the sequencer that this member has sent to it.
+//   - That member no longer leads core.
+//   - That member has answered all sequencer calls from this member.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {

@@ -94,7 +94,7 @@ func (hs *hasher) hashAt(
 	if rev <= 0 {
 		res, err := hs.hashAt(ctx, present, hashOf)
 		if now := hs.backend.line.Present(); errors.Is(err, mvcc.ErrCompacted) && now > present {
-			return hs.hashAt(ctx, now, hashOf) // A compaction has overtaken the first attempt.
+			return hs.hashAt(ctx, now, hashOf) // The revision was compacted meanwhile. Retry at the newest one.
 		}
 		return res, err
 	}

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// maxLag is the most committed but unapplied entries that a healthy group may have. etcd has the same limit,
-	// and refuses requests when it is exceeded.
+	// maxLag is the maximum number of committed but unapplied entries in a healthy group. etcd has the same limit, and
+	// refuses requests when it is exceeded.
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
@@ -44,7 +44,7 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // Not a failure: the revision is compacted because a snapshot put one group ahead.
+		return nil // Not a failure: a snapshot can raise the compacted revision.
 	}
 	return err
 }
@@ -116,8 +116,8 @@ func (hl *health) diskProblem() error {
 
 func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// stallCounter counts the consecutive ticks during which a position has stood still without having reached its
-// goal.
+// stallCounter counts the consecutive ticks during which a position, such as an applied index, is below its goal and
+// does not change.
 type stallCounter struct {
 	// lastPos is the position at the last tick. Only observe accesses it.
 	lastPos uint64

@@ -114,8 +114,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision with a timestamp after at.Time. All groups share one order of revisions,
-		// so the result must be lower than that revision.
+		// Find the group's first revision with a timestamp after at.Time. All groups share one order of revisions, so
+		// revisionAt must return a lower revision than that one.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -228,7 +228,7 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
-		return ErrVersionsDropped // A compaction has passed h.From during the read.
+		return ErrVersionsDropped // A compaction beyond h.From took effect during the read.
 	}
 	if h.From == 0 || kh.extentOf(a) == oldExtent {
 		return nil

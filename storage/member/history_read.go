@@ -303,8 +303,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history is complete after the gap. So if v really was current at w.head.From, the version that
-				// replaced it must be stored. Look for that version, and drop v if it is missing.
+				// The history is complete after the gap. So if v really was current at w.head.From, its successor must
+				// be stored. Drop v if no later version exists, or if the next version shows that the key was created
+				// again.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

@@ -78,7 +78,7 @@ func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.has(key, rev)
 }
 
-// shows reports whether version i is passed to the caller.
+// shows reports whether w.all[i] should be passed to the caller of Member.Versions.
 func (w *window) shows(i int) bool {
 	v := &w.all[i]
 	switch {
@@ -130,9 +130,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v is at or before revision From, so it may be the key's version at From. But a later call to
-				// w.add may bring a newer version that is also at or before From, and that supersedes v. So leave
-				// all versions of this key to the next window.
+				// v may be the version that was current at From. But a later call to w.add may supersede v with a newer
+				// version that is also at or before From. So leave all versions of this key to the next window.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -12,8 +12,8 @@ import (
 )
 
 // A replica that lags behind the truncated log catches up in two steps: it receives a snapshot, and then the later log
-// entries. The leader keeps these entries until the replica has fetched them. Otherwise they could be truncated during
-// each transfer, and the replica would need one snapshot after another.
+// entries. The leader keeps these entries until the replica has fetched them. Otherwise they could be truncated while
+// the snapshot is being sent, and the replica would need one snapshot after another.
 
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
@@ -82,8 +82,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of a snapshot. It returns the number of consecutive failures, and whether the
-// outcome differs from the previous one.
+// end records the outcome of a snapshot. It returns the number of consecutive failures, or after a success, the number
+// of failures that preceded it. news reports whether the outcome differs from the previous one.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -99,7 +99,7 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	return l.failures, news
 }
 
-// isKept reports whether the log is still kept for a snapshot that is being sent.
+// isKept reports whether l's snapshot is still being sent, and the log is still kept for it.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -155,8 +155,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// The snapshot is still being sent. Keep the laggard even if it is silent, because the transfer may be
-			// delaying all its other messages.
+			// The snapshot is still being sent. Keep the laggard even if it is silent, because the snapshot may be
+			// delaying the laggard's other messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

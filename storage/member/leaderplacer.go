@@ -101,8 +101,8 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// If this member's log is behind, it will lose the election. Delay the next attempt by two election timeouts,
-		// so that the other members have time to elect a leader.
+		// This member may lose the election, because its log may be behind. So delay its next campaign by two election
+		// timeouts, to give the other members time to elect a leader.
 		g.ticksSinceMove[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -139,8 +139,8 @@ func (g *leaderPlacer) reportSlow(took time.Duration) {
 	}
 }
 
-// checkDisk transfers the leadership of all groups if a log write has taken an election timeout. The other members
-// would not notice the stall, because raft's heartbeats do not wait for the disk.
+// checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout.
+// The other members would not notice the stall, because raft's heartbeats do not wait for the disk.
 func (g *leaderPlacer) checkDisk() {
 	stalled := g.backend.writer.Stalled()
 	g.reportSlow(stalled)
@@ -233,9 +233,9 @@ func (g *leaderPlacer) abandonDeposed() {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Count only the former sequencer's silence before the election. Later silence is normal: it is then a
-		// follower, and followers send each other no raft messages. If it was responsive until the election, keep
-		// waiting for its answers, because it knows which writes had no effect.
+		// Count only the ticks for which the former sequencer was silent before the election. Silence after the
+		// election is normal, because followers send each other no raft messages. If the former sequencer was
+		// responsive until the election, keep waiting for its answers: it knows which writes had no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

@@ -238,8 +238,8 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 	return m.withDatabases(ctx, func(context.Context) error { return m.maybePauseLeases() })
 }
 
-// maybePauseLeases pauses or resumes the expiry of leases. They must not expire during a migration, because clients
-// renew them at the source cluster. Nor must they expire during a CORRUPT alarm, which forbids all writes.
+// maybePauseLeases pauses or resumes the expiry of leases. Leases must not expire during a migration, because clients
+// renew them at the source cluster. They also must not expire during a CORRUPT alarm, which forbids all writes.
 func (m *Member) maybePauseLeases() error {
 	m.leases.pauseMu.Lock()
 	defer m.leases.pauseMu.Unlock()

@@ -27,7 +27,8 @@ type metrics struct {
 	slowApplies           atomic.Int64
 	ranges, txns, reading atomic.Int64
 	slowReads, badReads   atomic.Int64
-	// pendingWrites and failedWrites count the writes that were asked of this member, wherever they are evaluated.
+	// pendingWrites and failedWrites count the writes that start on this member, including those that it forwards to
+	// the sequencer.
 	pendingWrites, failedWrites atomic.Int64
 	// compacted is the Unix time at which the scrubber last finished deleting compacted versions.
 	compacted atomic.Int64

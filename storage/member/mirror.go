@@ -14,9 +14,9 @@ const (
 
 // loadMirroring loads MirrorTable from this member's replica of core.
 //
-// It runs before a write to the table is acknowledged. So the sequencer uses the new value for all requests
-// that follow the acknowledgement. Requests evaluated with the old value may still be in flight, but a Mirror
-// request waits until they have finished.
+// loadMirroring runs before a write to the table is acknowledged. So the sequencer uses the new value of m.mirroring
+// for all requests that follow the acknowledgement. Requests evaluated with the old value may still be in flight, but a
+// Mirror request waits until they have finished.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

@@ -43,8 +43,8 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	// Free disk space before opening the databases, because the disk may be full. Partly received snapshots can go: the
-	// leader sends them again.
+	// Free disk space before opening the databases, because the disk may be full. Partly received snapshots are safe to
+	// delete, because the leader sends them again.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}

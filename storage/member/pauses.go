@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is the time until which this member suspects that it was replaced as the sequencer: one election
-	// timeout after it detected the last pause. The time is stored as a duration since env.began.
+	// doubtUntil is one election timeout after the last detected pause, as a duration since env.began. Until then, this
+	// member suspects that it has been replaced as the sequencer.
 	doubtUntil atomic.Int64
 }
 

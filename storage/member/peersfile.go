@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// The file PEERS lists the other members' peer URLs at the time of joining, one per line. Its name and layout
-// are part of the file format, and should not be changed.
+// The file PEERS lists the other members' peer URLs at the time of joining, one per line. Its name and layout are part
+// of the file format, and should not be changed.
 //
-// A joining member needs these URLs until it has received core's state. The file keeps them in case the member
-// is restarted before then, without the flags that list them.
+// A joining member needs these URLs until it has received core's state. They are stored because the member may be
+// restarted before then, with flags that no longer list them.
 const peersName = "PEERS"
 
 // rememberPeers writes PEERS. The file is durable once Bind has returned.

@@ -18,8 +18,8 @@ import (
 // snapshotChunk is the approximate size of a snapshot's chunks.
 const snapshotChunk = 512 << 10
 
-// SendSnapshot implements group.Transport. Raft requests another snapshot when it learns that this one has
-// failed.
+// SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
+// failure, raft requests another snapshot.
 func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 	if rt.network.peers == nil {
 		return

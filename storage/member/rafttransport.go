@@ -42,8 +42,9 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
 	case raftpb.MsgApp:
 		// An empty append carries only the commit index. If this leader is the sequencer, the append may be delayed,
-		// because the receiver has to wait for the sequencer's next entry or promise anyway. If another member is the
-		// sequencer, the append is urgent, because the sequencer needs the commit index to answer requests.
+		// because the receiver has to wait anyway for the sequencer's next entry or promise (its announcement of the
+		// closed revision). If another member is the sequencer, the append is urgent, because the sequencer needs the
+		// commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// If the index is the same as in the previous response, the append was empty. Such a response can wait.

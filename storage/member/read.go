@@ -138,7 +138,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // Core decides compactions.
+			groups = groups.With(mvcc.CoreGroup) // The compaction is in core's log, so wait for core too.
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {

@@ -109,7 +109,7 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 		data = data[n:]
 		p.Indexes[i], n = binary.Uvarint(data)
 	}
-	p.MinCoreIndex = p.Indexes[0] // Older releases omit this field, so assume that any applied entry changed the records.
+	p.MinCoreIndex = p.Indexes[0] // Older releases omit this field. Core's index is a safe default.
 	if n > 0 && len(data) > n {
 		data = data[n:]
 		p.MinCoreIndex, n = binary.Uvarint(data)
@@ -136,8 +136,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Every read waits until core has applied the latest change of records. So even a member whose core replica
-		// lags sees the first users that were added.
+		// MinCoreIndex makes every read wait until core has applied the latest change to the cluster's records, such as
+		// users. So when the first users are added, even a member whose core replica lags sees them.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

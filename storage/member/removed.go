@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make a removal durable in every group before refusing the removed member's connections. A refused member
-	// stops, and then no group can get its vote or its commit index.
+	// Before refusing a removed member's connections, flush the state, so that the removal is durable in every group. A
+	// refused member stops, and then no group can get its vote or its commit index.
 	//
-	// Do not flush while a group still needs the removed member. The flush erases the member's address from
-	// disk, so the group could not reach the member after a restart.
+	// Do not flush while a group still needs the removed member. The flush erases the member's address from disk, so
+	// the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err

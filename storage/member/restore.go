@@ -287,8 +287,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// isRestored reports whether a restore keeps the given record. Token keys are left out, because anyone with the backup
-// could use them to forge tokens.
+// isRestored reports whether a restore keeps the given record. The secret that signs tokens is left out, because anyone
+// with the backup could use it to forge tokens.
 func isRestored(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }

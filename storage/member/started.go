@@ -19,7 +19,8 @@ const startedName = "STARTED"
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {
-		// Do not use replaceFile: RaiseFormats may be using its temporary file at the same time.
+		// Do not use replaceFile. It always uses the same temporary file, and RaiseFormats may be calling it
+		// concurrently.
 		err = errors.Join(d.writeFile(startedName, nil, true), engine.SyncDir(d.fs, d.dir))
 	}
 	if err != nil {

@@ -34,7 +34,7 @@ func (m *Member) Status() Status {
 	}
 }
 
-// emptyBytes is the size of an empty etcd database. Tools divide by the size, so it must not be 0.
+// emptyBytes is the size of an empty etcd database. It keeps Status.DBSize above 0, because tools divide by that size.
 const emptyBytes = 20 << 10
 
 // Leader returns the ID of core's leader, or 0 if none is known.

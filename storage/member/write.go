@@ -129,8 +129,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is how long a delete request waits before it counts its keys again. It waits only if a long
-// log entry is still being applied.
+// unsettledPause is how long a delete request waits before it counts its keys again. It waits only if the last count
+// failed with mvcc.ErrUnsettled.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a request would delete. The caller retries the request with these counts.

@@ -26,7 +26,8 @@ func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
 // Add adds a request to the batch, with the table version that the request was checked against. Add returns false, and
 // the caller must use Member.Do instead, if:
-//   - the request touches several groups, or may delete many keys;
+//   - the request is not a put, a delete or a transaction;
+//   - the request deletes a range of keys, or touches several groups;
 //   - this member may have been replaced as the sequencer while its process was paused;
 //   - the table may have changed.
 //

@@ -117,7 +117,8 @@ func (ad *adopter) group(s *Store) error {
 	}
 	// Ignore a compaction that was decided after the backup's revision.
 	s.DeferCompactions()
-	// If a raft snapshot was ingested while the checkpoint was taken, the checkpoint may lack tombstones.
+	// Write any missing tombstones. The checkpoint may lack some if a raft snapshot was ingested while the checkpoint
+	// was taken.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -131,7 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written never included rows of an unfinished long entry (long_entry.go).
+			applied.Written -= freed // Written counts only fully applied entries (long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -262,7 +263,7 @@ func (ad *adopter) leases(g GroupID) error {
 			return nil
 		}
 		// Write the row that joins g to the lease even if the lease already existed. The existing lease may be a new
-		// one that reuses the ID of a revoked lease.
+		// one that reuses the ID of a revoked lease, so the row may be missing.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -162,8 +162,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes stale lease attachments ('a' rows). If a key refers to a lease that is missing from the store,
-// and laterLeases has that lease, Finish adds it to the store.
+// Finish deletes stale lease attachments ('a' rows). If a key refers to a lease that is missing from the store, and
+// laterLeases has that lease, Finish adds the lease to the store.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

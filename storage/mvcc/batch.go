@@ -314,8 +314,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex adds the missing rows of the revision index. A memtable inserts rows fastest if they arrive together
-// and in key order.
+// addIndex adds the missing rows of the revision index. It adds them all at once, rather than one with each version,
+// because a memtable inserts rows fastest in key order.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -350,7 +350,7 @@ func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 // SetEpochPosition sets the group's epoch and the number of its last entry.
 func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
 
-// SetCompleted records that the group has completed the decision with the given id.
+// SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
 // SetDecision replaces the decision that Store.Decision returns.

@@ -68,7 +68,8 @@ type Export struct {
 	ended                  bool // the last chunk has been returned
 }
 
-// Export waits for a flush, and pins a view of the applied state. It may be called concurrently with any method.
+// Export waits for the memtables to be flushed, and pins a view of the applied state. It may be called concurrently
+// with any method.
 //
 // maxBytes is the approximate size of a chunk, and must be positive. A single large row may exceed it.
 func (s *Store) Export(maxBytes int) (*Export, error) {

@@ -40,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// etcd's hash includes an old version (one at or below the compacted revision) only if that version is live at
-	// the anchor revision. The anchor is normally rev. If no key exists at rev, it is the compacted revision.
+	// etcd's hash includes a version at or below the compacted revision only if that version is still live at a certain
+	// revision, the anchor. The anchor is rev, or the compacted revision if no key exists at rev.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

@@ -2,15 +2,15 @@ package mvcc
 
 import "errors"
 
-// An entry may be too large for one Pebble batch. So the key rows of a long entry are written in several
-// batches, and only the last batch marks the entry as applied:
+// An entry may be too large for one Pebble batch. So the key rows of a long entry are written in several batches, and
+// only the last batch marks the entry as applied:
 //
-//  1. Readers do not see the rows before the last batch, because the rows' revisions are above the store's
-//     revision. Evaluation does read the newest versions, but it overlays them with the unapplied entries
-//     anyway.
-//  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again after
-//     the restart and writes the same rows. Rows without a revision, such as records and compactions, are in
-//     the last batch.
+//  1. Readers do not see the rows until the last batch, because the rows' revisions are above the store's
+//     revision. The evaluation of requests does see the rows, because it reads the newest versions. That
+//     is harmless, because evaluation takes the unapplied entries into account anyway.
+//  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
+//     after the restart and writes the same rows. Rows without a revision, such as records and
+//     compactions, are in the last batch.
 //  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
 //     so that Verify does not report them as damage.
 //  4. WriteTombstones may run between batches. It keeps the 'a' rows that the entry may need (see
@@ -70,8 +70,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// Keep the metaUnfinished row if this batch ends before the partly written entry. That can happen when the log
-	// is replayed after a restart.
+	// Keep the metaUnfinished row if this batch has not reached the partly written entry yet. That can happen when the
+	// log is replayed after a restart.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

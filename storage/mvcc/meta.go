@@ -39,10 +39,10 @@ type Applied struct {
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the epoch of the group's last fence. Number is the number of the last entry applied in that
-	// epoch (docs/protocol.md, 2).
+	// Epoch is the epoch of the group's last fence, the entry with which a sequencer begins its epoch. Number is the
+	// number of the last entry applied in that epoch (docs/protocol.md, 2).
 	Epoch, Number uint64
-	// Completed is the id of the last decision that the group has completed.
+	// Completed is the id of the last multi-group decision that the group has completed.
 	Completed uint64
 	// Written is the total size of all versions ever written; see Store.Bytes.
 	Written int64

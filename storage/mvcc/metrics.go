@@ -45,8 +45,8 @@ func versionBytes(key []byte, record int) int64 {
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns the uncompressed size of the stored versions, which is the measure for quotas.
-// Replicas differ only by the versions that they have not scrubbed yet.
+// Bytes returns the uncompressed size of the stored versions, which is the measure for quotas. The size differs between
+// replicas only by the versions that they have not scrubbed yet.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.

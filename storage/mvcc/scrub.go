@@ -29,9 +29,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom is like Scrubbed, but also includes the versions that Scrub is deleting right now. Call it
-// after a read. The read is then known to have seen every version that was current at or after the returned
-// revision.
+// CompleteFrom is like Scrubbed, but counts a step of Scrub that is still in progress as done. Call it after a read.
+// The read has seen every version that was current at or after the returned revision.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -233,8 +232,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes into r.changes. It reads whole revisions, and at least one. If a single revision has
-// too many changes for one round, list reads only a part of it (see cutLong).
+// list reads the round's changes into r.changes. It reads whole revisions, and normally at least one. If a single
+// revision has too many changes for one round, list stops before that revision (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())

@@ -145,7 +145,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 		err = cerr
 	}
 	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
-		return err // there is nothing to delete
+		return err // There is nothing to delete, or too little (see timesSlack).
 	}
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {
 		return fmt.Errorf("mvcc: cannot delete old revision timestamps: %w", err)

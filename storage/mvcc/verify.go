@@ -83,8 +83,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// If the number of 'r' rows equals the number that the versions account for, there are no stray rows to
-			// find.
+			// v.revsFound counts the 'r' rows that belong to a version. If there are no other 'r' rows, skip the search
+			// for stray ones.
 			if revs == v.revsFound {
 				return nil
 			}

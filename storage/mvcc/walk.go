@@ -45,7 +45,8 @@ type storeWalk struct {
 	sub  int64
 }
 
-// newWalk begins a walk over the main revisions [from, to]. The walk may omit bulk-deleted keys outside span.
+// newWalk begins a walk over the main revisions [from, to]. The walk covers all keys. Outside span, however, it omits
+// the tombstones that a BulkDelete has not written yet.
 //
 // A compaction may already have removed some of the changes. After newWalk returns, the caller must therefore check
 // that no store is compacted beyond the start of the range.
@@ -91,8 +92,9 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: the numbering skips any keys of d that lie before span. In that case the tombstones in span get
-		// sub-revisions that are too low, but they still sort correctly among the other changes.
+		// NB: sub does not count the keys of d that lie before span and still lack tombstones. If there are such keys,
+		// the tombstones in span get sub-revisions that are too low, but they still sort correctly among the other
+		// changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -134,7 +134,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 
 	l := &link{cancel: func() {}}
 	connect := func(ctx context.Context, _ string) (net.Conn, error) {
-		if l.conn.Load() != nil { // gRPC may dial again after a ping. Refuse a second connection.
+		if l.conn.Load() != nil { // A link never reconnects, so fail if gRPC dials again.
 			if err := l.failed.Load(); err != nil {
 				return nil, *err
 			}

@@ -13,7 +13,7 @@ type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
-	// timer fires when lazy records have waited for lazyDelay. Only the writer receives from it.
+	// timer fires when lazy records (see outbox.push) have waited for lazyDelay. Only the writer receives from it.
 	timer clock.Timer
 	// wake wakes the idle writer. It has a buffer of one.
 	wake chan struct{}

@@ -26,7 +26,8 @@ type peer struct {
 	cancel     context.CancelFunc
 	// A signal on kicks shortens the pause between two attempts to connect. The channel has a buffer of one.
 	kicks chan struct{}
-	// callbacks passes to askForCallback the streams that the other member opens when it calls this member back.
+	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
+	// from this channel.
 	callbacks chan *callback
 	// callingBack is a semaphore that limits the concurrent callbacks to the member.
 	callingBack chan struct{}

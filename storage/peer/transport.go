@@ -90,7 +90,7 @@ type Config struct {
 	// PingInterval. The dialing side closes a connection once it has been silent for MaxSilence plus one or two
 	// ping intervals.
 	MaxSilence time.Duration
-	// LazyDelay is how long a lazy message waits for others to share its frame.
+	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share its frame.
 	LazyDelay time.Duration
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
@@ -152,7 +152,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// silentPings returns the number of consecutive ping intervals without input after which a connection is cut.
+// silentPings returns how many consecutive ping intervals a connection can go without input before it is cut.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {
@@ -283,8 +283,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// If this member has no peers yet, it is still joining, so add none. It will get the peers' URLs in a moment,
-	// and can then dial them itself.
+	// A member that has no peers yet is still joining, and does not add the unknown peer. It will soon get the URLs of
+	// all peers, and can then dial them itself.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -23,7 +23,8 @@ func newWorkers(maxIdle int) *workers {
 	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
-// do runs c on a worker, and does not block. After close it drops c, because c's connection has ended by then.
+// do runs c on a worker, and does not block. If the pool is closed, do drops c, because c's connection has already
+// ended.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

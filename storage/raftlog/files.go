@@ -93,8 +93,8 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest segment that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry after Stored.Begins. The segment numbers never decrease. A missing entry
-	// has segment 0.
+	// entries holds the location of each entry after Stored.Begins. The segment numbers never decrease. While the log
+	// is being loaded, an entry that has not been found has segment 0.
 	entries []place
 }
 

@@ -65,8 +65,8 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that this member has applied from its own epoch, once that epoch has
-	// ended. It is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
+	// ownRevision is the greatest revision of this member's last epoch that has been applied here. It is set when that
+	// epoch ends, and is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported. If the report arrives during this
 	// member's own epoch, Line.present is raised to seenRevision only when the epoch ends.
@@ -251,7 +251,7 @@ func (l *Line) SettleMultiGroup() {
 
 // Applied records that group g has applied a batch. Call it after the batch is readable and before its requests are
 // answered.
-// REQUIRES: a fence that changes the epoch is the first entry of its batch.
+// REQUIRES: if the batch has a fence that changes the epoch, that fence is its first entry.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.groupIndex(g)
@@ -296,8 +296,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records that a revision was applied after this member's epoch had ended. The request
-// that made the revision will still be answered.
+// appliedAfterEpochLocked records that a revision of this member's epoch was applied after the epoch had ended. It
+// raises Present, because the request that made the revision will still be answered.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -319,7 +319,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // Update before l.closed, so no response has a lower revision than an earlier read.
+		l.raisePresent(closed) // Raise l.present first, so that it is never below l.closed.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()

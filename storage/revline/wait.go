@@ -20,7 +20,8 @@ type Point struct {
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is an index that core must apply even if the read does not touch core.
+	// MinCoreIndex is a log index that the core group must apply before the read is served, even if the read does not
+	// touch core.
 	MinCoreIndex uint64
 }
 
@@ -132,7 +133,7 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 
 // HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
 // to the given revision. It returns false while the member is still the sequencer. It also returns false if the
-// revision is newer than the end of the member's last epoch.
+// revision is above the last applied revision of the member's own epoch.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

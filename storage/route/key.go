@@ -36,8 +36,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// The path of a custom resource starts with its API group, and so do the paths of a few built-in resources.
-	// A first segment that contains a dot is an API group.
+	// Some paths have two segments. Custom resources and a few built-in resources start with their API group, which
+	// contains a dot. Services and endpoints are at services/specs and services/endpoints.
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {

@@ -177,7 +177,7 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the key at which the part of span owned by t.owners[i] ends. more reports whether span continues
+// cut returns the end key of the part of span that t.owners[i] owns. The result more reports whether span continues
 // beyond that key.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {

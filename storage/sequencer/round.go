@@ -141,7 +141,7 @@ func (s *Sequencer) maybeStartRoundLocked() {
 			break
 		}
 		// NB: call MultiGroup.Needs here, not at enqueue time. Its result depends on which groups have keys attached to
-		// a lease. Only a round can add such a group, and no round is running now.
+		// a lease. Only a round can add a group to that set, and no round is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -233,8 +233,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch has ended. The next epoch cannot begin while an evaluation is using the MultiGroup, so it
-		// may be waiting. Try to begin it now.
+		// The round's epoch has ended. The next epoch may be waiting for this evaluation, because an epoch cannot begin
+		// while the MultiGroup is in use. Try to begin the next epoch now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}

@@ -78,8 +78,7 @@ func (t *Tally) Count(op evaluate.Op, err error) {
 	}
 }
 
-// A History runs random requests, one after another, against a store and the
-// model and compares every answer.
+// A History runs random requests, one after another, against both a store and the model. It compares every answer.
 type History struct {
 	Target    Target
 	Model     *Model

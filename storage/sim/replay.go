@@ -242,8 +242,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost. Discard the remaining calls of each worker whose call returned that revision after the
-	// crash.
+	// The revision was lost. A call that ended after the crash may still have returned it. Discard that call and all
+	// later calls of the same worker.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -263,8 +263,8 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that created the given revision, by comparing the events that r.Witness
-// returns for that revision. It then runs the call in the model.
+// witnessed finds the unanswered call that created the given revision, and runs that call in the model. A call matches
+// if it produces the events that r.Witness returns for the revision.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {

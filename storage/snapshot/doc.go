@@ -1,9 +1,8 @@
-// Package snapshot writes and reads copies of the store in etcd's own file format, which "etcdctl
-// snapshot save" writes and "etcdutl snapshot restore" reads. So data can move from etcd to
-// Pebbledash and back.
+// Package snapshot writes and reads copies of the store in etcd's own file format, which "etcdctl snapshot save" writes
+// and "etcdutl snapshot restore" reads. So data can move from etcd to Pebbledash and back.
 //
-// A file is a bbolt database (storage/bolt), followed by the SHA-256 of all bytes before it. NB: in
-// most other packages "snapshot" is raft's word.
+// A file is a bbolt database (storage/bolt), followed by the SHA-256 of all bytes before it. NB: in most other
+// packages, "snapshot" means a raft snapshot.
 //
 // # The buckets
 //

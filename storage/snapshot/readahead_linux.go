@@ -5,8 +5,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enableReadahead turns on readahead for bbolt's memory mapping, where bbolt has turned it off. The whole file
-// will be read, and without readahead each uncached page would cost a disk request.
+// enableReadahead turns readahead back on for the memory-mapped file; bbolt turns it off. The whole file will be read,
+// and without readahead each uncached page would cost a disk request.
 func enableReadahead(db *bbolt.DB, size int64) {
 	_, _, _ = unix.Syscall(unix.SYS_MADVISE, db.Info().Data, uintptr(size), unix.MADV_NORMAL) // It is only advice.
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fileVersion is the etcd version that is written into a snapshot file. etcd 3.6 refuses a file with a higher
-// version. This version also suits etcd 3.7, which has the same buckets.
+// fileVersion is the etcd version that is written into a snapshot file. etcd 3.6 refuses a file with a higher version.
+// A 3.6 file also suits etcd 3.7, which has the same buckets.
 const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
@@ -119,7 +119,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 // revokedTTL is the TTL that a snapshot records for a revoked lease. The lease's real TTL is no longer known.
 const revokedTTL = 1
 
-// count adds a version to the size of the key bucket. Versions arrive in key order.
+// count adds v to the row count and the size of the key bucket. Versions arrive in key order.
 func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	wr.rows++
 	wr.bytes += revisionLen + int64(versionSize(v))

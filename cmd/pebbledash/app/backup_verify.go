@@ -20,8 +20,7 @@ func scratchFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
 }
 
-// withScratch calls fn with a private temporary directory below parent, and with a progress bar that counts up to
-// total bytes.
+// withScratch calls fn with a private temporary directory inside parent, and a progress bar for total bytes.
 func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.Scratch, *progress) error) error {
 	dir, err := os.MkdirTemp(parent, "pebbledash-")
 	if err != nil {

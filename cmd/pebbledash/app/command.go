@@ -26,8 +26,9 @@ import (
 // Exit codes.
 const (
 	exitFailed = 1
-	// exitUsage tells a service manager that a restart would fail too. It is EX_USAGE from sysexits.h.
-	// The usual code 2 would not work: a Go panic also exits with 2.
+	// exitUsage is the code for an invalid command line or configuration. It tells a service manager that a restart
+	// would fail too. The value is EX_USAGE from sysexits.h, because the usual code 2 is also the exit code of a Go
+	// panic.
 	exitUsage = 64
 )
 

@@ -1,9 +1,8 @@
-// Package app is the pebbledash command. It turns options into a configuration, opens the sockets
-// and the log, runs the member and its gateway, and stops them on a signal. It also has the
-// subcommands.
+// Package app is the pebbledash command. It turns options into a configuration, opens the sockets and the log, runs the
+// member and its gateway, and stops them on a signal. It also has the subcommands.
 //
-// A start passes through Main, NewCommand and Run. Servers share only the runtime's settings, the umask and
-// the loggers of libraries, so a test may run several in one process.
+// Startup goes through Main, NewCommand and Run. A test may run several servers in one process: they share only the
+// runtime's settings, the umask and the loggers of libraries.
 //
 // # Files
 //
@@ -30,9 +29,9 @@
 //	client_flags.go                                        etcdctl's flags for endpoints and credentials
 //	pager.go, progress.go, kubeyaml.go                     terminal output: pager, colours, progress bars, YAML
 //
-// gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out
-// the changes of "history apply". gateway/historyclient parses moments, including those of "backup restore".
+// gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out the changes
+// of "history apply". gateway/historyclient parses moments, including those of "backup restore".
 //
-// tls.go uses gateway/serving to load and reload the server's certificates. The subcommands load their own
-// certificates with pkg/pemfile, because gateway/dial reads no files.
+// tls.go uses gateway/serving to load and reload the server's certificates. The subcommands load their own certificates
+// with pkg/pemfile, because gateway/dial reads no files.
 package app

@@ -27,8 +27,7 @@ const (
 	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
 	// below calmRate, the headroom may shrink.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are thresholds like busyRate and calmRate. Their unit is the bytes that the
-	// collector marks per second.
+	// busyMarking and calmMarking are thresholds like busyRate and calmRate, but in bytes marked per second.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 

@@ -249,8 +249,8 @@ func (a *historyReader) objectsAtMoment(targets []target, selector labels.Select
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
-				// Skip values that are not objects. For example, kube-apiservers use such values to coordinate with
-				// each other.
+				// Skip values that are not Kubernetes objects, such as those that kube-apiservers use to coordinate
+				// with each other.
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.shouldPrint(obj):
@@ -264,7 +264,7 @@ func (a *historyReader) objectsAtMoment(targets []target, selector labels.Select
 			return nil
 		})
 		if note := a.coverageNote(); err == nil && note != "" {
-			err = errors.New(note) // The object may be older than the history.
+			err = errors.New(note) // The requested moment is before the start of the history.
 		}
 		if err != nil {
 			return nil, nil, err

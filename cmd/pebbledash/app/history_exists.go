@@ -40,7 +40,7 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
-				all = prefixTarget(string(own)) // The user gave a key, so use the resource path as spelled there.
+				all = prefixTarget(string(own)) // The user gave a key, so take the resource path from that key.
 			}
 			all.resource = t.resource
 			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
@@ -63,8 +63,8 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 	return nil
 }
 
-// checkObjects writes a note for each target that names a single object that is not in the history. If all
-// targets are such missing objects, it returns an error instead.
+// checkObjects writes a note for each named object that is missing from the history. If every target names a missing
+// object, it returns an error instead.
 func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
@@ -87,8 +87,7 @@ func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists checks that the target exists. If the target does not exist, checkExists appends a hint to the
-// error argument and returns the result.
+// checkExists returns nil if t may exist (see mayExist). Otherwise it returns the given error, with any hint appended.
 func (a *historyReader) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

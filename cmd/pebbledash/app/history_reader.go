@@ -63,11 +63,12 @@ func (f *historyFlags) usesAPIServer() bool {
 // target is a range of keys that a command reads.
 type target struct {
 	key, end string
-	// namespace, if set, selects only that Namespace object and the objects in the namespace.
+	// namespace, if set, limits the range to the Namespace object of that name and the objects in it.
 	namespace string
 	// fallback is read instead if this target has no versions.
 	fallback *target
-	// isCustom is set if the resource might not be built in. The name of such a resource must be looked up.
+	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
+	// CustomResourceDefinitions.
 	isCustom bool
 	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
 	// resource named as plural.group is assumed to have one.
@@ -536,7 +537,7 @@ func (a *historyReader) coverageNote() string {
 	return text + "; other members may have older history (select one with --endpoints)"
 }
 
-// warnNotKept writes a warning for each resource of which the member keeps no history. The result may lack
+// warnNotKept writes a warning for each resource for which the member keeps no history. The command's output may lack
 // objects of these resources.
 func (a *historyReader) warnNotKept(w io.Writer) {
 	for _, name := range a.head.GetNotKept() {

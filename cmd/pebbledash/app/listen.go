@@ -35,7 +35,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	var opened []Listener
 	for i, u := range urls {
 		at := func(other url.URL) bool { return options.SameAddress(u, other) }
-		// A TLS URL and a plain URL with the same address share a socket.
+		// Skip an address that is already open: a TLS URL and a plain URL with the same address share a socket.
 		if slices.ContainsFunc(urls[:i], at) {
 			continue
 		}

@@ -122,7 +122,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.atomicGateway.Store(j.gateway)
-	// Read the records now. They may have changed while there was no gateway to notify.
+	// Load the alarms and users now. They may have changed while there was no gateway to notify.
 	j.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.startAutoCompaction()
@@ -262,7 +262,8 @@ func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 	}
 }
 
-// recordsChanged notifies the gateway that a table has changed. It does nothing if the gateway does not exist yet.
+// recordsChanged notifies the gateway that a table of records, such as the alarms, has changed. It does nothing if the
+// gateway does not exist yet.
 func (j *memberServer) recordsChanged(table string) {
 	if g := j.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
@@ -420,7 +421,7 @@ func (j *memberServer) checkInitialCorruption() error {
 	return nil
 }
 
-// corruptionError returns an error if the comparison forbids the member self to serve.
+// corruptionError returns an error if the comparison shows that the given member must not serve clients.
 func corruptionError(c member.Comparison, self uint64) error {
 	switch {
 	case c.IsTie():

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is the smallest number of processors for which GOMAXPROCS is not doubled.
+// GOMAXPROCS is doubled only on a machine with fewer than manyProcessors processors.
 const manyProcessors = 8
 
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
@@ -70,9 +70,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the number of memtables in the budget, each of size --memtable-mib. The state database usually has
-	// two; further ones displace blocks from the cache. If the raft log is still stored in Pebble (the older format),
-	// its database has up to four more.
+	// memTables is the number of memtables that memory is reserved for, each of size --memtable-mib. The state database
+	// usually has two; any more take their memory from the block cache. If the raft log is still stored in Pebble (the
+	// older format), its database has up to four more.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -39,7 +39,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			_ = flags.Set("wal-dir", "") // It has no effect, and would fail validation against the staging directory.
+			_ = flags.Set("wal-dir", "") // The flag has no effect, and staging would make it fail validation.
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
@@ -84,7 +84,7 @@ func emptyAndLock(staging string) (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Ignore other errors, because some network file systems cannot lock a directory.
+	// Fail only if the lock is held. Ignore other errors, because some network file systems cannot lock a directory.
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, fmt.Errorf("another restore is writing to %s", staging)

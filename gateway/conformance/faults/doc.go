@@ -1,6 +1,5 @@
-// Package faults runs a cluster of real processes on networks and disks that fail, while clients write,
-// read and watch. It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only
-// tests.
+// Package faults runs a cluster of real processes on networks and disks that fail, while clients write, read and watch.
+// It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only tests.
 //
 //	main_test.go        flags, and one trial for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
@@ -37,10 +36,10 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
-// The checker treats the store as one object, which consists of a revision and all keys at that revision. Each
-// change creates the next revision, and every response carries its revision. So the order of all answered
-// requests is known. Each written value contains the id of its request. So at the end, a watch from the first
-// revision shows where the unanswered requests took effect. The history is strictly serializable if
+// The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change
+// creates the next revision, and every response carries its revision. So the order of all answered requests is known.
+// Each written value contains the id of its request. So at the end, a watch from the first revision shows where the
+// unanswered requests took effect. The history is strictly serializable if
 //
 //  1. each revision results from applying one whole request to the previous revision, and the
 //     request's response agrees with that result;
@@ -49,26 +48,27 @@
 //  4. the order of revisions agrees with real time across all members, groups and watchers: if any client
 //     has seen a revision, a request that is sent later sees that revision or a newer one.
 //
-// The tests make rare states common. In some sessions, members keep so little of their logs that a member needs
-// a snapshot after even a short absence. With -short-logs, all sessions have such short logs.
+// The tests make rare states common. In some sessions, members keep so little of their logs that a member needs a
+// snapshot after even a short absence. With -short-logs, all sessions have such short logs.
 //
-// Some faults start an operation and then interrupt it. Their names begin with "in a". The operation is called
-// a stage: a restore, start, stop, membership change, compaction, snapshot or backup. An interruption that
-// arrives while the stage is still running is a hit. The test detects hits from log lines and from the time at
-// which the stage ends. The last table of the report counts the hits. A session without a hit fails.
+// Some faults start an operation and then interrupt it. Their names begin with "in a". The operation is called a stage:
+// a restore, start, stop, membership change, compaction, snapshot or backup. An interruption that arrives while the
+// stage is still running is a hit. The test detects hits from log lines and from the time at which the stage ends. The
+// last table of the report counts the hits. A session without a hit fails.
 //
 // Compacted revisions cannot be watched again. So for those revisions, the reference is the events that a watch
 // received before the compaction. All watches must agree on these events.
 //
-// A killed member must remember the configuration that it last used. Three faults test this with an outage:
-// they change the membership and then kill all members. In some outages the oldest members are killed first,
-// while the others keep running for a while. Members restart in the order in which they were killed. Until a
-// majority is up, only serializable reads may be answered. Soon after that, writes must be answered too.
+// A killed member must remember the configuration that it last used. Three faults test this with an outage: they change
+// the membership and then kill all members. In some outages the oldest members are killed first, while the others keep
+// running for a while. Members restart in the order in which they were killed. Until a majority is up, only
+// serializable reads may be answered. Soon after that, writes must be answered too.
 //
-// The load pauses during most membership changes. Otherwise each new entry would write the commit index to
-// disk, which could hide a bug. A session passes only if it has exercised the critical case: at least one
-// member was killed before the last membership change had reached its state on disk.
+// The load pauses during most membership changes. The commit index is written to disk with each new entry, so load
+// would hide a bug in which an idle member fails to write it. A session passes only if it has exercised the critical
+// case: at least one member was killed while the last membership change was in its log, but not yet in its state on
+// disk.
 //
-// The judge checks the history in one pass. Independently, porcupine searches for an order of the same
-// requests on its own model. A search that times out is a failure too.
+// The judge checks the history in one pass. Independently, porcupine searches for an order of the same requests on its
+// own model. A search that times out is a failure too.
 package faults

@@ -5,8 +5,8 @@ import (
 	"sort"
 )
 
-// Model is the expected store, with every version of every key. Compactions remove nothing from it. T is the form in
-// which a test keeps an Item.
+// Model holds the expected contents of the store: every version of every key. Compactions remove nothing from it. T is
+// the type that a test uses to represent an Item.
 type Model[T any] struct {
 	// Revision is the last applied revision.
 	Revision int64

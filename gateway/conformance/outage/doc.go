@@ -1,11 +1,10 @@
-// Package outage kills all members of a cluster at once, like a power cut in a rack, while the cluster grows
-// and takes writes. It has only tests.
+// Package outage kills all members of a cluster at once, like a power cut in a rack, while the cluster grows and takes
+// writes. It has only tests.
 //
-// Each round runs a new cluster of real processes. Three members form the cluster. Two more are added, either
-// as voters or as learners that are then promoted. Clients write all the time. At a random moment all members
-// get SIGKILL, in one of two ways: some members are killed a little before the others, or all are killed during
-// or just after a membership change. Then the members restart in random order, and some stay down. Each round
-// checks these rules:
+// Each round runs a new cluster of real processes. Three members form the cluster. Two more are added, either as voters
+// or as learners that are then promoted. Clients write all the time. At a random moment all members get SIGKILL, in one
+// of two ways: some members are killed a little before the others, or all are killed during or just after a membership
+// change. Then the members restart in random order, and some stay down. Each round checks these rules:
 //
 //  1. Without a majority there is no leader, and no linearizable read is answered.
 //  2. With any majority there is a leader.
@@ -18,8 +17,8 @@
 //	PEBBLEDASH_SEED=7 go test ./gateway/conformance/outage -count=1 -v -args -rounds=1
 //
 // -programs lists one or more of "today" (the program under test), "released" (the release at commit c6eac26) and
-// "upgraded" (that release until the kill, then the program under test). For "upgraded", requirement 2 applies only
-// once all members run.
+// "upgraded" (that release until the kill, then the program under test). For "upgraded", rule 2 applies only once all
+// members are running.
 //
 //	main_test.go     flags, rounds and the table
 //	round_test.go    the events of a round

@@ -85,8 +85,8 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Go's test cache ignores variables that only TestMain reads. Read them again, so that changing the server
-	// under test invalidates cached results.
+	// Go's test cache ignores environment variables that only TestMain reads. Read these two again during the test, so
+	// that changing the server under test invalidates cached results.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {

@@ -14,8 +14,8 @@ import (
 
 // AwaitWatchers waits until the server at endpoint has exactly n watches.
 //
-// A Lock or Campaign call waits by watching its predecessor. If a test cancels the call before that watch has
-// started, the call may leave its key behind.
+// Call it before cancelling a Lock or Campaign call. Such a call waits by watching the key of the previous waiter. If
+// it is cancelled before that watch has started, it may leave its own key behind.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
 	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)

@@ -14,8 +14,9 @@ const maxAnswerBytes = 64 << 20
 
 // wholeAnswers is a RoundTripper that reads each XML answer before minio-go sees it.
 //
-// S3 may send the status 200 first, and then an error or only a part of the document. minio-go would not retry such a
-// request, and would take an error for the end of a listing.
+// S3 may send the status 200 first, and then an error or only a part of the document. minio-go would not retry the
+// request, and would mistake the error for the end of a listing. So wholeAnswers changes the status of such an answer
+// to 500.
 type wholeAnswers struct{ http.RoundTripper }
 
 func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -1,16 +1,16 @@
 //go:build ignore
 
-// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one
-// process each. A hundred of them then take 0.5 GiB instead of 8.
+// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one process each. A hundred of
+// them then take 0.5 GiB instead of 8.
 //
 //	hollow-nodes -nodes FILE [-first-port N] [-stagger 50ms] [kubemark's flags...]
 //
-// Each line of FILE has a node's name and the path of its kubeconfig. Each node runs upstream's
-// `kubemark --morph=kubelet` unchanged. Nodes listen on all addresses, on consecutive ports from
-// -first-port, so run this in a network namespace.
+// Each line of FILE has a node's name and the path of its kubeconfig. Each node runs upstream's `kubemark
+// --morph=kubelet` unchanged. Nodes listen on all addresses, on consecutive ports from -first-port, so run this in a
+// network namespace.
 //
-// NB: the build tag excludes this file from the enclosing module, which does not depend on
-// Kubernetes. ../../build.sh builds the file in a generated module that does (see ../wrapper.sh).
+// NB: the build tag excludes this file from the enclosing module, which does not depend on Kubernetes. ../../build.sh
+// builds the file in a generated module that has this dependency (see ../wrapper.sh).
 package main
 
 import (

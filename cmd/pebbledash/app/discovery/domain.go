@@ -44,7 +44,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// Each record becomes a voter, and this member can be only one of them. The other voter would never
+					// Each record becomes a voter, but this member can be only one voter. The second one would never
 					// start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
@@ -77,7 +77,7 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// The answer has the domain's full name, unless a CNAME has led to another domain.
+		// Take the fully qualified domain from the answer, unless a CNAME has led to another domain.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
@@ -91,7 +91,7 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 			continue
 		}
 		// The resolver also tries the domains in its search list, and the error may come from one of them. So repeat
-		// the lookup in the domain where the other service was found.
+		// the failed lookup in the domain where the other lookup succeeded.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)

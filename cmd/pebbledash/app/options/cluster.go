@@ -102,7 +102,7 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if err != nil {
 		return []error{fmt.Errorf("--initial-cluster: %w", err)}
 	}
-	// A running cluster may have more members, for example while a learner replaces one of seven.
+	// An existing cluster may exceed maxMembers, for example while a learner replaces one of seven members.
 	if len(initial.Members) > maxMembers && o.ClusterState != clusterStateExisting {
 		return []error{fmt.Errorf("--initial-cluster names %d members; a new cluster can have at most %d, and works best with 3 or 5",
 			len(initial.Members), maxMembers)}

@@ -144,7 +144,7 @@ type CompletedConfig struct {
 	// SlowRequest is the threshold for logging a call as slow. 0 selects the default.
 	SlowRequest time.Duration
 
-	// SnapshotCount is how many entries of a group are applied before its log is truncated.
+	// SnapshotCount is the number of entries that a raft group applies before its log is truncated.
 	SnapshotCount uint64
 	// CatchUpEntries is the number of entries that each log retains for lagging members.
 	CatchUpEntries uint64

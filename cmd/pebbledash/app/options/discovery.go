@@ -25,8 +25,8 @@ const whyNoV2Service = "the v2 discovery service no longer exists; use --initial
 
 // DiscoveryConfig configures the discovery of members. It is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the URL of a v2 discovery service (etcd 3.6 and older), which is not supported. A new member refuses the
-	// setting, and a member with data ignores it.
+	// V2 is the URL of a v2 discovery service (etcd 3.6 and older), which is not supported. If it is set, a new member
+	// refuses to start. A member that already has data ignores it.
 	V2 string
 
 	// SRV is the DNS domain whose SRV records list the members.

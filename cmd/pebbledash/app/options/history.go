@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// HistoryOptions configure the history, which keeps the versions that compactions free.
+// HistoryOptions configure the history, which keeps old versions after a compaction has removed them from the store.
 type HistoryOptions struct {
 	Enabled   bool
 	Retention string
@@ -85,7 +85,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
 		Resources: map[string]history.Limits{},
 	}
-	// Heartbeat resources, such as leases, have no history unless a flag names them.
+	// Ephemeral resources, such as events and leases, have no history unless a flag names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
 	for _, name := range route.EphemeralResources() {
 		retentions[name] = 0

@@ -135,8 +135,9 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag
-// wins. etcd 3.6 refuses that combination, but Pebbledash accepts it because its release c6eac26 did.
+// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins. etcd
+// 3.6 refuses that combination, but Pebbledash accepts it for compatibility with its own earlier release (commit
+// c6eac26).
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

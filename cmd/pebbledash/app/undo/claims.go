@@ -42,7 +42,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // The user's selection may leave the claims out of the plan.
+			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // The selection may omit the StatefulSet's claims.
 				s.Risk = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 			}
 		}
@@ -52,9 +52,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the plan's steps for the objects that can create the claim. Such an object is a StatefulSet,
-// or a custom resource that owns the claim, directly or through other objects. If the claim is missing, such an object
-// creates a new, empty claim.
+// makers returns the steps for the objects that would create a new, empty claim if the given claim were missing. Such
+// an object is a StatefulSet, or a custom resource that owns the claim, directly or through other objects.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -80,8 +79,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An on-demand claim is restored only if it is needed. It is needed if the plan restores its namespace, or a
-		// workload that uses it. In that case, clear onDemand.
+		// An on-demand claim is restored only if the plan restores its namespace or a workload that uses the claim. In
+		// that case, clear onDemand.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}

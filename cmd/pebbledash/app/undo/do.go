@@ -122,12 +122,12 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers gives the fields that the step has written back to their former field managers. Otherwise the
-// next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake fields set
-// by controllers for fields set by the user.
+// restoreFieldManagers reassigns the fields written by the step to their former field managers. Otherwise the next
+// server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake fields set by controllers
+// for fields set by the user.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // entries of controllers, whose field values the recreated object keeps
+	var kept []metav1.ManagedFieldsEntry // controllers' entries; the recreated object keeps their values
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {

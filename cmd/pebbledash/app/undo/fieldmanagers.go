@@ -37,9 +37,8 @@ type owner struct {
 // owners are the owners of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners listed in an object's managedFields. A field manager counts as a person if it is
-// a tool that people run, such as kubectl. The names of such tools are built in, and extraTools adds more name
-// patterns.
+// ownersOf returns the owners listed in an object's managedFields. A field manager counts as a person if it is a tool
+// that people run, such as kubectl. extraTools adds name patterns to the built-in list of such tools.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -140,9 +139,9 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields hands the fields that fieldManager owns in entries to other managers. Each field goes to the
-// manager that owns it in the list preferred, or failing that, in the list fallback. A field that is in neither
-// list, such as a defaulted one, gets no manager.
+// transferFields reassigns the fields that the undo's own manager (fieldManager) owns in entries. Each field goes to
+// its owner in the preferred list or, if it has none there, in the fallback list. A field that is in neither list, such
+// as a defaulted one, gets no manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

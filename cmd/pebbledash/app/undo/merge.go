@@ -69,8 +69,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 // choose picks either the current or the old version of a whole field. If only controllers wrote the field,
 // choose returns the current version. Otherwise it returns the old version.
 func (m *merger) choose(path string, was, is field) field {
-	// The owner of a field is its last writer. If the field was removed, Kubernetes does not record the writer. In
-	// that case, assume that the field's previous owner removed it.
+	// The owner of a field is its last writer. Kubernetes records no writer for a removed field, so assume that the
+	// previous owner removed it.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners

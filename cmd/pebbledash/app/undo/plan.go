@@ -52,9 +52,9 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID holds the owners of each deleted object that the plan leaves to its controller (see Follow). The
-	// key is the object's old UID. The map omits pods and run-once objects such as Jobs, because their claims are
-	// not meant to outlive them.
+	// ownersByUID maps the old UID of a deleted object to the object's owner references. It covers the objects that the
+	// plan leaves to their controllers (see Follow). It omits pods and run-once objects such as Jobs, because their
+	// claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -154,7 +154,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		return
 	}
 	// Use the newest stored version as a stand-in for the live object, but only if it is comparable with the old
-	// version. Two versions are comparable if they have the same API version and lose the same parts in decoding.
+	// version. Two versions are comparable if they have the same API version, and decoding drops the same parts of
+	// both.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))

@@ -117,7 +117,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
-		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The URL is unknown.
+		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The API version is not served.
 			return fmt.Errorf("it is stored as %s, which kube-apiserver does not serve", s.old.GetAPIVersion())
 		case apierrors.IsNotFound(err):
 			return errLeaving

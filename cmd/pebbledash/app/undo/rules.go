@@ -165,8 +165,8 @@ func (r *rule) advice() string {
 
 // Caution returns the reason why applying an object's old manifest may do harm, or "" if there is none.
 //
-// omit is true for objects that users write no manifests for: certificate requests, and objects that hold a
-// controller's state.
+// omit is true if users do not write manifests for such an object. This applies to certificate requests, and to objects
+// that hold a controller's state.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
