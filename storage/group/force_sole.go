@@ -39,32 +39,60 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// Tail describes the end of a log.
+// Tail describes the end of a replica's log. Its epochs and IDs cover the state and all entries, committed or not.
 type Tail struct {
 	// Committed is the index up to which the entries are known to be committed.
 	Committed uint64
 	// Last is the index of the last entry.
 	Last uint64
-	// Epoch is the epoch of the newest fence, committed or not.
-	Epoch uint64
+	// Fenced is the epoch of the newest fence.
+	Fenced uint64
+	// Begun is the newest epoch that has an entry other than its fence, or 0 if none is known.
+	Begun uint64
+	// Completed is the greatest ID of a completion.
+	Completed uint64
 }
 
 // Tail describes the end of the log. It must be called after OtherReplicas, and before the group is opened.
 func (l *Log) Tail(store *mvcc.Store) (Tail, error) {
 	applied := store.Applied()
+	t := Tail{Fenced: applied.Epoch, Completed: applied.Completed}
+	if applied.Number > 0 {
+		t.Begun = applied.Epoch
+	}
 	l.mu.Lock()
-	t := Tail{Committed: min(max(l.hard.GetCommit(), applied.Index), l.last), Last: l.last, Epoch: applied.Epoch}
+	t.Committed, t.Last = min(max(l.hard.GetCommit(), applied.Index), l.last), l.last
 	l.mu.Unlock()
 	var bad error
-	_, err := l.readEntries(applied.Index+1, t.Last+1, func(e *raftpb.Entry) (done bool) {
-		if e.GetType() == raftpb.EntryNormal && isFence(e.GetData()) {
-			var fence entry
-			fence, bad = decodeEntry(e.GetData())
-			t.Epoch = max(t.Epoch, fence.epoch)
+	_, err := l.readEntries(applied.Index+1, t.Last+1, func(re *raftpb.Entry) (done bool) {
+		if re.GetType() != raftpb.EntryNormal || len(re.GetData()) == 0 {
+			return false
+		}
+		var e entry
+		if e, bad = decodeEntry(re.GetData()); e.kind == KindFence {
+			t.Fenced = max(t.Fenced, e.epoch)
+		} else {
+			t.Begun = max(t.Begun, e.epoch)
+		}
+		if e.kind == KindCompletion {
+			t.Completed = max(t.Completed, e.id)
 		}
 		return bad != nil
 	})
 	return t, errors.Join(err, bad)
+}
+
+// LastToKeep returns the index up to which MakeSole should commit this log. all holds the tails of all of the member's
+// groups.
+//
+// Entries that are not known to be committed are usually kept, because they may have been acknowledged. They are
+// discarded only if a newer epoch has begun, and this replica has missed its fence. That epoch may have reused their
+// revisions in other groups.
+func (t Tail) LastToKeep(all []Tail) uint64 {
+	if slices.ContainsFunc(all, func(other Tail) bool { return other.Begun > t.Fenced }) {
+		return t.Committed
+	}
+	return t.Last
 }
 
 // MakeSole durably makes the given member the only replica of the group. It commits the entries up to the index last,

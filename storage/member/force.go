@@ -21,6 +21,7 @@ func (be *backend) forceNewCluster() error {
 		return errNotSole
 	}
 	others := make([][]uint64, len(be.replicas))
+	tails := make([]group.Tail, len(be.replicas))
 	alone := true
 	for i, r := range be.replicas {
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
@@ -30,18 +31,16 @@ func (be *backend) forceNewCluster() error {
 		if err != nil {
 			return err
 		}
+		if tails[i], err = r.log.Tail(r.store); err != nil {
+			return err
+		}
 		alone = alone && len(others[i]) == 0
 	}
-	keep, err := be.entriesToKeep()
-	if err != nil {
-		return err
-	}
-	// Refuse if a group has applied a multi-group change that is not yet in core's log. This happens if the group
-	// has received a snapshot that is newer than this member's replica of core.
-	for _, r := range be.replicas {
-		if r.store.Applied().Completed > keep[0] {
-			return errHalfRestored
-		}
+	// Refuse if a group has its part of a multi-group change, but core's log lacks the decision. This happens if
+	// the group has caught up further than core.
+	coreLast := tails[0].LastToKeep(tails)
+	if slices.ContainsFunc(tails, func(t group.Tail) bool { return t.Completed > coreLast }) {
+		return errHalfRestored
 	}
 	if alone {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
@@ -52,11 +51,12 @@ func (be *backend) forceNewCluster() error {
 		if len(others[i]) == 0 {
 			continue
 		}
-		if last, _ := r.log.LastIndex(); last > keep[i] {
+		keep := tails[i].LastToKeep(tails)
+		if keep < tails[i].Last {
 			be.cfg.Logger.Warn("discarding the uncommitted entries of a raft group that has missed a leader change",
-				"group", r.name, "entries", last-keep[i])
+				"group", r.name, "entries", tails[i].Last-keep)
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i], keep[i]); err != nil {
+		if err := r.log.MakeSole(be.id.MemberID, others[i], keep); err != nil {
 			return err
 		}
 	}
@@ -64,30 +64,6 @@ func (be *backend) forceNewCluster() error {
 		"start; to bring the other members back, delete their data directories, add them to the cluster again, and " +
 		"only then start them")
 	return nil
-}
-
-// entriesToKeep returns, for each replica, the index of the last log entry that --force-new-cluster keeps.
-//
-// Entries that are not known to be committed are usually kept, because they may have been acknowledged. The
-// exception is a group that has missed the newest epoch. The sequencer of that epoch may have reused the revisions
-// of these entries in other groups.
-func (be *backend) entriesToKeep() ([]uint64, error) {
-	tails := make([]group.Tail, len(be.replicas))
-	var newest uint64
-	for i, r := range be.replicas {
-		var err error
-		if tails[i], err = r.log.Tail(r.store); err != nil {
-			return nil, err
-		}
-		newest = max(newest, tails[i].Epoch)
-	}
-	keep := make([]uint64, len(tails))
-	for i, t := range tails {
-		if keep[i] = t.Last; t.Epoch < newest {
-			keep[i] = t.Committed
-		}
-	}
-	return keep, nil
 }
 
 // mayBeOfOldCluster reports whether a peer may belong to the cluster that this member was in before

@@ -67,7 +67,7 @@ func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 		require.NoError(t, <-served)
 	})
 	return &rogue{
-		dialer: dialer{timeout: 10 * time.Second, clock: clock.Real{}, buffers: new(bufferpool.Pool)},
+		dialer: dialer{cfg: DialConfig{Timeout: 10 * time.Second}, clock: clock.Real{}, buffers: new(bufferpool.Pool)},
 		url:    "http://" + l.Addr().String(), hello: hello{version, oldestVersion, 1, 7, 2, ""}, sink: s, other: tr,
 	}
 }
