@@ -119,7 +119,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 			err := api.Renew(ctx, i)
 			select {
 			case renewed <- struct{}{}:
-			default: // A read is still in progress, so this renewal starts no new read.
+			default: // The previous read is still running, so skip this one.
 			}
 			return err
 		})

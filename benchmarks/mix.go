@@ -113,8 +113,9 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server. If the peer is etcd with overrides set, it starts one more server for each resource in
-// ownGroups. The first returned function maps a resource to the address that serves it. The second stops the servers.
+// startMix starts the server under test. If that server is etcd and peer.overrides is set, startMix starts one more
+// etcd for each resource in ownGroups. The first returned function maps a resource to the address that serves it. The
+// second stops the servers.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

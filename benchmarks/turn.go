@@ -30,7 +30,7 @@ type turn struct {
 	dir      string
 	progress io.Writer
 
-	starts int // the number of calls of start
+	starts int // how many times turn.start has been called
 }
 
 func (t *turn) peer() peer { return t.peers[t.peerIndex] }

@@ -133,7 +133,7 @@ func (s *Server) serveLongList(
 // cpuShare tracks whether a long list holds a processor (see admission.Visit.AcquireProcessor).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list holds no processor. It is always set for a short list.
+	// noProcessor is set while the list request holds no processor. It is always set for a short list.
 	noProcessor bool
 }
 
@@ -169,7 +169,7 @@ func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req a
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || s.store.Leader() != 0 {
 			return err
 		}
-		v.ReleaseProcessor() // The quorum may have been lost during the wait for the processor.
+		v.ReleaseProcessor() // The leader was lost meanwhile, so wait for the quorum again.
 	}
 }
 

@@ -40,8 +40,8 @@ type alarms struct {
 	log    *slog.Logger
 	gauge  *prometheus.GaugeVec
 	now    atomic.Pointer[alarmSet]
-	// loadMu serializes calls to load, so that older alarms cannot replace newer ones. It is taken before the store's
-	// locks.
+	// loadMu serializes calls to alarms.load, so that older alarms cannot replace newer ones. It is taken before the
+	// store's locks.
 	loadMu sync.Mutex
 	// raiseSem serializes calls to raise, so that concurrent requests raise an alarm only once.
 	raiseSem chan struct{}

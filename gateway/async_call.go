@@ -20,10 +20,10 @@ import (
 // An asyncCall is a write or a single-key read. It has no goroutine of its own, because waking a goroutine costs as
 // much as the rest of such a call. Instead, other goroutines advance it in turn:
 //
-//  1. The connection's reader decodes and checks it (prepare).
-//  2. If no seat is free, it waits in a queue (enqueue) until another call frees one.
-//  3. The goroutine that assigns it a seat starts it, as part of a callBatch.
-//  4. The goroutine that applies its commit answers it (writeListener).
+//  1. The connection's reader decodes and checks the call (prepare).
+//  2. If no seat is free, the call waits in a queue (enqueue) until another call frees a seat.
+//  3. The call is started, as part of a callBatch, by the goroutine that assigns it a seat.
+//  4. The call is answered by the goroutine that applies its commit (writeListener).
 //
 // A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for anything other
 // than a seat or its commit gets a goroutine (finishBlocking).
@@ -178,8 +178,8 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call, adds its response to answers, and frees its seat. If the seat passes to waiting calls,
-// it adds those calls to handoff.
+// answer ends the call, adds its response to answers, and frees its seat. If the seat passes to waiting calls, those
+// calls are added to handoff.
 func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)

@@ -58,8 +58,8 @@ func (s *authServer) Authenticate(ctx context.Context, r *pb.AuthenticateRequest
 	return &pb.AuthenticateResponse{Header: s.header(0), Token: token}, nil
 }
 
-// maxNameBytes limits the length of a user or role name. The name becomes a key in a snapshot file, and this is
-// bbolt's maximum key size.
+// maxNameBytes limits the length of a user or role name. The limit is bbolt's maximum key size, because the name
+// becomes a key in a snapshot file.
 const maxNameBytes = 32 << 10
 
 var errNameTooLong = status.Errorf(codes.InvalidArgument, "pebbledash: the name is longer than %d bytes", maxNameBytes)

@@ -60,7 +60,7 @@ func (s *Server) compareMembers(ctx context.Context) bool {
 		slog.Int("different", len(c.Different)), slog.Duration("took", s.clock.Since(began)))
 	suspects := c.Different
 	if c.IsTie() {
-		suspects = []uint64{0} // Blame all, as etcd does, or an operator may remove a healthy member.
+		suspects = []uint64{0} // Blame all, as etcd does, so no healthy member is singled out.
 	}
 	for _, id := range suspects {
 		s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id})

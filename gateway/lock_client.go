@@ -93,8 +93,8 @@ func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	}
 }
 
-// asCaller gets a client from s.callAs, which acts on behalf of the user in ctx. It passes the client to the
-// callback, and closes the client afterwards.
+// asCaller runs the callback with a client that acts on behalf of the user in ctx (see Server.callAs). It closes the
+// client afterwards.
 func asCaller[R any](
 	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {

@@ -57,8 +57,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("defragmentation is not needed; the request only waits until the last compaction has freed its space")
 	})
-	// Scripts that recover from a NOSPACE alarm compact, defragment, and then disarm the alarm. Wait for the compaction
-	// here, so that its space is free before the alarm is disarmed.
+	// To recover from a NOSPACE alarm, scripts call Compact and Defragment, and then disarm the alarm. Wait for the
+	// compaction here, so that its space is free before the alarm is disarmed.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}

@@ -43,8 +43,8 @@ type stallGuard struct {
 	method string
 	// left is how much longer the call may wait.
 	left time.Duration
-	// stopping aborts the wait when it is closed, which happens when the server stops. It is nil if the call is allowed
-	// to finish during a graceful stop.
+	// stopping is closed when the server stops, which aborts the wait. It is nil if the call is allowed to finish
+	// during a graceful stop.
 	stopping <-chan struct{}
 }
 

@@ -16,9 +16,9 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied on this member. checked is the version of
-	// the table that the request was checked against. If that version is out of date, Do changes nothing and returns
-	// evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when its effects are committed and applied on this member. If the request was
+	// checked against a table of records, such as the auth table, the last argument is the version of that table. If
+	// that version is out of date, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns an empty batch, for writes that must not block. ObserveWrite or ObserveAbandonedWrite must
 	// be called for each write that the batch accepts.
@@ -41,8 +41,8 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// RequestProgress asks the other members to send progress notifications to the watches of a resource. It passes its
-	// arguments to their Server.ProgressWanted. It does not block.
+	// RequestProgress asks the other members to send progress notifications to the watches of a resource. Each of those
+	// members passes the arguments to Server.ProgressWanted. RequestProgress does not block.
 	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the highest revision that may be shown to clients.

@@ -59,7 +59,7 @@ type translatedTxn struct {
 	put      [1]evaluate.Put
 	del      [1]evaluate.DeleteRange
 	ranges   [2]evaluate.Range
-	// These fields count how many elements of the arrays put, del and ranges are in use.
+	// These fields count the used elements of the put, del and ranges arrays.
 	usedPuts, usedDels, usedRanges int
 }
 

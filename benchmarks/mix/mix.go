@@ -265,8 +265,8 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	}
 }
 
-// kinds maps each kind of request to the function that sends it. The function's argument i numbers the
-// requests of that kind.
+// kinds maps each kind of request to the function that sends it. The argument i is the request's sequence number within
+// its kind.
 func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) error {
 	return map[Kind]func(context.Context, int, time.Time) error{
 		Renew:  r.renew,

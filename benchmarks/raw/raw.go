@@ -39,7 +39,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.CodecV2.Unmarshal(data, v)
 }
 
-// Option makes a call skip decoding when it receives into a Message. Other types are decoded as usual.
+// Option makes a call skip decoding if the response is a *Message. Other response types are decoded as usual.
 func Option() grpc.CallOption { return grpc.ForceCodecV2(codec{encoding.GetCodecV2(proto.Name)}) }
 
 // Fields calls yield for each field of a protobuf message. It passes the field's number, and either its bytes or its

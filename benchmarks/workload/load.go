@@ -47,7 +47,7 @@ var Loads = []Load{
 	{Name: "get1k-serializable", Title: "get, serializable, 1 KiB", kind: serializableGet, valueBytes: readValueBytes},
 }
 
-// Grouped are write loads that spread evenly over four raft groups: config maps, events, leases and pods.
+// Grouped lists the write loads that spread evenly over four raft groups: config maps, events, leases and pods.
 var Grouped = []Load{
 	{
 		Name: "put256-groups", Title: "put, 256 B, keys of four groups",

@@ -34,7 +34,7 @@ type Source interface {
 type Finder struct{ Source Source }
 
 // Authors implements historyclient.AuthorsFunc. If it cannot read all the requests that may have made the change, it
-// returns at most the proven authors, because a partial set could name the wrong user.
+// returns only proven authors, if any. A guess from an incomplete set of requests could name the wrong user.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -198,7 +198,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object's managedFields attribute the change to r's field manager. It
+// managedFieldsConfirm reports whether the object's managedFields show that r's field manager made the change. It
 // ignores managedFields entries from before r started. Times are compared in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
 	if r.Subresource == "scale" { // Scaling records no time in managedFields, and scaling to 0 records no manager.

@@ -93,7 +93,7 @@ type creator struct {
 
 // beginInTime is like begin, but gives up after beginLimit.
 func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error {
-	ctx, cancel := context.WithCancel(ctx) // Do not defer cancel: the transfer uses ctx later. Run cancels its parent.
+	ctx, cancel := context.WithCancel(ctx) // Do not defer cancel: the transfer uses ctx until Run returns.
 	_, err := dial.Within(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
 	return err
 }
@@ -119,8 +119,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
 	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup, but that backup would begin a new backup.Line. "backup create" accepts that. A Follower begins a new
-	// line only if the cluster's history has diverged. c.onBegin is set only for a Follower.
+	// full backup, but that backup would begin a new backup.Line. For "backup create" a new line is acceptable, so no
+	// error is fatal. A Follower must not begin a new line unless the cluster's history has diverged. c.onBegin is set
+	// only for a Follower.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -182,7 +183,7 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments in this line. If so, use the line only if the member's changes
+		// A failed backup may have left segments in this backup.Line. If so, use the line only if the member's changes
 		// continue where those segments end.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {

@@ -1,6 +1,6 @@
-// Package backupclient fills a repository (storage/backup) from a cluster. [Run] adds one backup, as
-// "pebbledash backup create" does. A [Follower] adds backups by schedule and the changes between them, as
-// "pebbledash backup follow" does. The server's side is gateway/backup.go and gateway/backup_changes.go.
+// Package backupclient fills a repository (storage/backup) from a cluster. [Run] adds one backup, as "pebbledash backup
+// create" does. A [Follower] adds backups on a schedule and stores the changes between them, as "pebbledash backup
+// follow" does. The server's side is gateway/backup.go and gateway/backup_changes.go.
 //
 // # Invariants
 //

@@ -16,13 +16,12 @@ const (
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	// The reports cover the latest backups made after knownSince. Earlier backups may be missing, because a
-	// member forgets its backups when it restarts.
+	// Backups made before knownSince may be missing from the reports, because a member forgets its backups when it
+	// restarts.
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// This member sent no report, so we cannot tell whether it has just served a backup. Do not warn that a
-			// backup is late.
+			// Without a report, we cannot tell whether m has just served a backup. Do not warn that a backup is late.
 			knownSince = now
 			continue
 		}

@@ -11,7 +11,7 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	// Wrapper holds either raw or a TLS connection on top of raw. Without TLS, gateway/transport bypasses conn
+	// Wrapper holds the raw connection, or a TLS connection on top of it. Without TLS, gateway/transport bypasses conn
 	// after the HTTP/2 preface: it uses SyscallConn to read and write the socket.
 	entrance.Wrapper
 	raw  net.Conn

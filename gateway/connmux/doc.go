@@ -6,9 +6,9 @@
 // to the HTTP server. Otherwise gRPC keeps the connection, and uses its own HTTP/2 transport on it, even over TLS.
 //
 // A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client on net/http, or a proxy that sends both
-// kinds of requests. It gets HTTP/2, and gateway/transport serves both its gRPC calls and its HTTP requests. grpc-go
-// cannot serve HTTP requests, so with grpc-go such a connection goes to net/http, which forwards the gRPC calls, as in
-// etcd.
+// kinds of requests. Such a client gets HTTP/2, and gateway/transport serves both its gRPC calls and its HTTP requests.
+// If the gRPC server is grpc-go, which cannot serve HTTP requests, the connection goes to net/http instead. net/http
+// then forwards the gRPC calls, as in etcd.
 //
 // # Invariants
 //

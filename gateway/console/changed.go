@@ -31,7 +31,8 @@ const (
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	// firstRevisions is the number of revisions in the first batch of readByRevision. Each further batch doubles.
+	// firstRevisions is the number of revisions in the first batch of readByRevision. Each later batch is twice as
+	// large as the one before.
 	firstRevisions = 64
 )
 
@@ -107,7 +108,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	by := callerOf(r)
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
-		return errEnough // Stop before the versions: only h.From and h.To are needed.
+		return errEnough // Only h.From and h.To are needed, so do not read the versions.
 	}, nil)
 	if !errors.Is(err, errEnough) {
 		return err

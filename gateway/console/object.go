@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// maxShown limits how many bytes a page shows of a value that is not a Kubernetes object.
+// maxShown is the length in bytes at which a page truncates a value that is not a Kubernetes object.
 const maxShown = 64 << 10
 
 type objectPage struct {

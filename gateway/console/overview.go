@@ -104,7 +104,7 @@ func memberName(members []v1alpha1.ClusterMember, id string) string {
 // share is a percentage.
 type share float64
 
-// String formats s as a whole percentage, rounded down. A share between 0 and 1 is shown as "<1%".
+// String formats s as a whole percentage, rounded down. A share between 0% and 1% is shown as "<1%".
 func (s share) String() string {
 	if 0 < s && s < 1 {
 		return "<1%"

@@ -40,7 +40,7 @@ type Config struct {
 // The keepalive settings are those of etcd's clients. They detect a server that has vanished.
 const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 
-// First tries the endpoints in order, and returns the first connection for which onConnect succeeds.
+// First returns the first connection for which onConnect succeeds. It tries the endpoints in order.
 //
 // The context passed to onConnect carries the user's token. Use that context for all RPCs on the connection.
 func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, conn *grpc.ClientConn) error) (*grpc.ClientConn, error) {
@@ -84,8 +84,8 @@ func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) 
 func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
-	// The member checks the alarm before it validates a request. An empty request therefore reads nothing, and needs
-	// no permission.
+	// The member checks for a CORRUPT alarm before it validates a request. So an empty request is enough: it reads
+	// nothing, and needs no permission.
 	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Serializable: true}); isCorrupt(err) {
 		return err
 	}

@@ -30,8 +30,8 @@ type Loopback struct {
 	serve   func(net.Listener)
 	options []grpc.DialOption
 
-	// callers maps each value of callerKey to the original caller's *peer.Peer. An entry exists only while the
-	// original call runs.
+	// callers maps a caller ID (the metadata value for callerKey) to the original caller's *peer.Peer. An entry exists
+	// only while the original call runs.
 	callers    sync.Map
 	lastCaller atomic.Uint64
 

@@ -169,7 +169,7 @@ func (b *batch) flush(context.Context) error {
 		return nil
 	}
 	// The revisions in a gap (see type gap) lack some of their changes, which is allowed only for compacted revisions.
-	// So compact the destination up to the last revision of the gap that has been added so far.
+	// So compact the destination up to the last added revision, but not beyond the end of the gap.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

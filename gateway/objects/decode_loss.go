@@ -81,7 +81,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: the lists' wrapper messages have no Go type.
+		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: protobuf's list wrappers have no Go type.
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
 		}

@@ -81,7 +81,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return all
 	}
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
-		return nil // A binding has no manager; the search below might blame the scheduler.
+		return nil // Binding a Pod records no manager, so do not guess one below.
 	}
 	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
 	// changed fields instead: a manager that changes a field becomes its owner.

@@ -66,7 +66,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// kube-aggregator names no user group when it requests the OpenAPI documents. Add all users to
+		// kube-aggregator requests the OpenAPI documents as a user that has no groups. Add all users to
 		// system:authenticated, so that RBAC allows these requests.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),

@@ -60,8 +60,8 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the path of a kubeconfig file, or empty. If it is set, the kube-apiserver that the file names
-	// may forward its users' requests to this API.
+	// Kubeconfig is the path of a kubeconfig file, or empty. The kube-apiserver named in that file may forward its
+	// users' requests to this API.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock

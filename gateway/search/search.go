@@ -175,7 +175,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
 	if f.ref.Path != nil {
-		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Strip the prefix, or a search word in it would match every key.
+		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Skip the prefix: a word found there would match every key.
 	}
 	decides := f.matcher.needsValue(below)
 	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.ref) {

@@ -66,8 +66,8 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	if len(lists) == 0 {
 		lists = [][]byte{content}
 	} else if len(lists) != max(bytes.Count(content, []byte("-----BEGIN")), bytes.Count(content, []byte("-----END"))) {
-		// pem.Decode has silently skipped a damaged block. Fail, or the certificates that the block revokes would be
-		// accepted.
+		// pem.Decode has silently skipped a damaged block. Return an error, because the certificates that the block
+		// revokes would otherwise be accepted.
 		return nil, errors.New("a PEM block is damaged or incomplete")
 	}
 	serials := map[string]struct{}{}

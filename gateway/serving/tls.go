@@ -137,7 +137,7 @@ func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
 		if err != nil {
-			continue // Leave this error to the loaders, whose message for it is clear.
+			continue // The loaders already report a read error clearly.
 		}
 		if err := pemfile.Check(content); err != nil {
 			return fmt.Errorf("cannot load %s: %w", name, err)
@@ -164,7 +164,7 @@ func (t *TLS) initController() error {
 	if t.ca != nil {
 		authorities = t.ca
 		base.ClientAuth = tls.RequireAndVerifyClientCert
-		base.SessionTicketsDisabled = true // A resumed session would not be checked against the newest files.
+		base.SessionTicketsDisabled = true // A resumed session would not be checked against a reloaded CA file.
 	}
 	t.controller = dynamiccertificates.NewDynamicServingCertificateController(base, authorities, t.cert, nil, nil)
 	if err := t.controller.RunOnce(); err != nil {

@@ -13,10 +13,10 @@ import (
 // If the answer to a read-only call does not fit, it is dropped. The call runs again once room is reserved for the
 // answer.
 
-// A budget limits the memory held by a connection's unary answers that the client has not read yet. Each kind
-// of answer has its own budget. conn.mu guards the budgets.
+// A budget limits the memory held by a connection's unary answers that the client has not read yet. Each kind of answer
+// has its own budget. conn.mu guards the budgets.
 //
-// Invariant: on an open connection, calls wait only if the budget is full.
+// Invariant: on an open connection, a call waits only if the budget is full.
 type budget struct {
 	// bytes is the memory charged for queued answers, plus the memory reserved for reads that are being repeated.
 	bytes   int

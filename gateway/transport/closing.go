@@ -74,7 +74,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 		return
 	}
 	if c.writing || c.backlogBytes > 0 {
-		cl.waitStart = now // Restart the wait while output is pending (conn.tick limits this).
+		cl.waitStart = now // Keep waiting for pending output; conn.tick detects a stall.
 	}
 	// The wait is counted in ticks, and the first tick may come right after the wait starts. Allow twice lingerTime
 	// to make up for that.

@@ -132,7 +132,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // One reset per call does not count as an idle frame.
+	if c.freeResets > 0 { // The client may reset one stream per call without penalty.
 		c.freeResets--
 		return nil
 	}

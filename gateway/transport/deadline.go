@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. It also checks the separate time limits that OnEnd sets. If
-// only a call's time limit has passed, the call continues, and its OnEnd callback receives ErrTimeLimit.
+// expire ends the calls whose deadline has passed. A call may also have a separate time limit, set by OnEnd. If the
+// time limit has passed but the deadline has not, the call continues, and its OnEnd callback receives ErrTimeLimit.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -113,7 +113,8 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 
 // Check identifies the caller and applies a rule. It uses this member's users and roles, which may be stale.
 //
-// Use it for requests that return only local data, and for requests that etcd also checks only once.
+// Unlike Write, it does not retry if the users have changed. Use it for requests that return only local data, and for
+// requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {

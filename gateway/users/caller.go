@@ -42,8 +42,8 @@ func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. Before it rejects a token, it checks again with the latest
-// users, which may block.
+// Identify returns the caller of a gRPC call. Before it rejects a token, it fetches the latest users and checks again.
+// The fetch may block.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {
@@ -79,7 +79,7 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck applies a rule again if this member has applied a change of users since it identified the caller. A request
+// Recheck checks the rule again if the users have changed on this member since the caller was identified. A request
 // that waits after its first check must call Recheck before it sends data, because that data may be newer than c.State.
 //
 // Recheck does not verify the caller's token again, so a long request may outlive its token.

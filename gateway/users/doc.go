@@ -9,11 +9,11 @@
 // # Invariants
 //
 //  1. Once a revocation of access is acknowledged, every member enforces it on each write or linearizable
-//     read of keys that begins later. This holds even for a member that does not know yet that authentication
-//     is on. Snapshots, backups, history and search never send data that is newer than the state of the users
-//     in their last permission check ([Caller.Recheck]).
-//  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does not
-//     end watches either.
+//     read of keys that begins later. This holds even for a member that does not know yet that
+//     authentication is on. Snapshots, backups, history and search never send data that is newer than the
+//     auth table used for the request's last permission check ([Caller.Recheck]).
+//  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
+//     not end watches either.
 //  3. If users and roles cannot be read, every request is refused.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
 //

@@ -13,14 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys. Such a bulk delete is published as the spans of the deleted
-// keys, without events. The events are read from the store only for the watchers that want them, and other
-// watchers are not delayed:
+// One revision may delete any number of keys. Such a bulk delete is published as the spans of the deleted keys, without
+// events. The events are read from the store only for the watchers that want them, and other watchers are not delayed:
 //
 //  1. If there are watchers, the publisher pins a view of the revision's changes, which compaction
 //     cannot affect. The revision gets its own segment of the window.
-//  2. The hub ends the watched spans that overlap the deleted spans, so their watchers fall behind. If
-//     there are such watchers, a goroutine loads the events from the view. Otherwise the view is released.
+//  2. The hub stops adding events to the watched spans that overlap the deleted spans, so their
+//     watchers fall behind. If there are such watchers, a goroutine loads the events from the view.
+//     Otherwise the view is released.
 //  3. A watcher that reaches the segment and wants its events waits until they are loaded, while
 //     its stream serves other watchers. All watchers share the events until the segment leaves the
 //     window.

@@ -112,8 +112,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the minimum number of lagging watchers for which a segment's events are sorted by key. Sorting
-// saves each watcher a scan of the whole segment.
+// minLaggingForSort is how many watchers must be lagging before a segment's events are sorted by key. Sorting saves
+// each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
 // readWindow fills the rest of the chunk from the window.

@@ -46,8 +46,8 @@ type Config struct {
 	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. Most of these versions share
 	// their memory with the window. The default is 16 MiB. A small store gets a lower limit.
 	PreviousBytes int
-	// Resources, if set, groups keys into resources. Each resource has its own history, and its
-	// objects are cached if it is listed repeatedly.
+	// Resources, if set, groups keys into resources. Each resource has its own history. If a resource is listed
+	// repeatedly, its objects are cached.
 	Resources Resources
 	// HistoryEvents limits the number of events in each resource's history. The default is 10,000; a negative value
 	// disables the cache of resources.
@@ -471,8 +471,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have advanced during the wake-ups, because Stream.Add and catch-up steps skip events while
-	// nothing is watched. No live watcher needs the skipped events, so they count as fanned out.
+	// h.appended may have advanced during the wake-ups, because Hub.join skips events while nothing is watched. No live
+	// watcher needs the skipped events, so they count as fanned out.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -599,7 +599,7 @@ func (h *Hub) overrunLocked() {
 	h.skipToTailLocked()
 }
 
-// notify queues idle watchers on their streams, and wakes the streams. The watchers' new events are at or above
+// notify adds each idle watcher to its stream's inbox, and wakes the streams. The watchers' new events are at or above
 // minRevision.
 func notify(idle []*Watcher, minRevision int64) {
 	var s *Stream

@@ -70,8 +70,7 @@ type attachments struct {
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
 
-	// mu guards the fields below and the attachments of events. No other lock is taken while it is
-	// held.
+	// mu guards the fields below, and the previous values attached to events. No other lock is taken while it is held.
 	mu sync.Mutex
 	// events[head:] are the events that have a previous value attached, oldest first.
 	events []*Event

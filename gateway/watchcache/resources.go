@@ -280,7 +280,7 @@ func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	return oldest
 }
 
-// reset drops all cached data after the store has jumped to revision. Only the publisher calls it.
+// reset drops all cached data after the store has jumped to the given revision. Only the publisher calls it.
 func (rs *resources) reset(revision int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

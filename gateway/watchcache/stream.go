@@ -50,8 +50,7 @@ type Watcher struct {
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
 	awaitedBulk *bulk
-	// large is 0 unless the watcher's next revision is too large to hold in memory. In that case large is that
-	// revision.
+	// large is the watcher's next revision if that revision is too large to hold in memory. Otherwise it is 0.
 	large int64
 
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu

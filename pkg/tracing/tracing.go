@@ -42,8 +42,8 @@ const (
 	ReadPointRequested
 	// ReadPointReceived is when the sequencer's answer, the read point, arrives.
 	ReadPointReceived
-	// Ready is when the local state has reached the revision that the sequencer returned. This step applies to
-	// forwarded requests as well as to reads.
+	// Ready marks the moment at which the local state reaches the revision that the sequencer returned. This step
+	// applies to forwarded requests as well as to reads.
 	Ready
 	Reading
 	Read
@@ -55,15 +55,14 @@ const (
 // is not traced, and its methods do nothing.
 type Request struct {
 	clock clock.Clock
-	// at holds the time of each step in Unix nanoseconds, or 0 for a step that was not passed.
+	// at holds the time of each step in Unix nanoseconds, or 0 if the request has not passed the step.
 	at [steps]atomic.Int64
 }
 
 // New returns a Request without marks.
 func New(c clock.Clock) *Request { return &Request{clock: c} }
 
-// Mark records that the request passes a step now. If a retry passes the step again, the later time replaces the
-// earlier one.
+// Mark records the current time for step s. If a retry reaches the step again, the later time replaces the earlier one.
 func (r *Request) Mark(s Step) {
 	if r != nil {
 		r.at[s].Store(r.clock.Now().UnixNano())

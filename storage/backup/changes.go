@@ -65,7 +65,7 @@ type ChangesHead struct {
 // RevokedTTL is the TTL of a lease that does not exist.
 const RevokedTTL = -1
 
-// State holds the data of a store that is not versioned by revision: leases, users, roles and alarms.
+// State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
 	// Leases holds a lease's new state for each grant, checkpoint and revocation, in order. If ChangesHead.AllLeases is
 	// set, it lists all leases instead.

@@ -19,8 +19,8 @@ import (
 
 // Creation adds one backup to a repository. It must be closed, and is not safe for concurrent use.
 //
-// For a full backup call Has for each file, and Write if the repository lacks it. For an incremental
-// backup call WriteIncrement. Then call Finish.
+// For a full backup, call Has for each file, and call Write if the repository lacks the file. For an incremental
+// backup, call WriteIncrement. In both cases, end with Finish.
 type Creation struct {
 	*Repository
 	// Previous is the newest backup whose manifest is intact, or nil.
@@ -72,7 +72,8 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// The previous backup's ID is the current generation. Prune does not remove files of that generation.
+	// Store a new file under the current generation, which is the ID of the previous backup. Prune does not remove
+	// files of that generation.
 	return c.Previous.ID
 }
 

@@ -14,8 +14,8 @@ type Key struct {
 	recipient  age.Recipient
 }
 
-// ParseKey reads a file of age identities, as age-keygen writes it. The first identity is used
-// to encrypt, and all are tried to decrypt.
+// ParseKey reads a file of age identities, as age-keygen writes it. Encryption uses the first identity. Decryption
+// tries all of them.
 func ParseKey(in io.Reader) (*Key, error) {
 	identities, err := age.ParseIdentities(in)
 	if err != nil {

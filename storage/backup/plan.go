@@ -137,8 +137,8 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan that restores the revision at.Revision. If at.Revision is 0, the plan restores the time
-// at.Time instead, accurate to about a second. If only one Line covers that moment, lineName may be empty.
+// At returns the plan that restores the state as of at.Revision. If at.Revision is 0, At uses at.Time instead, accurate
+// to about a second. lineName may be empty if only one Line covers that moment.
 func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -166,7 +166,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 		"see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
-// lineAt returns the plan that restores the given moment from line l, or nil if l does not cover the moment.
+// lineAt returns the plan that restores the given moment from l's backups and segments, or nil if l does not cover the
+// moment.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	// If the clock has jumped, at.Time may lie between more than one pair of consecutive steps. Choose the pair
 	// whose times are closest together.
@@ -211,8 +212,9 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// Look for another step whose time lies between the times of steps i and i+1. Assume a jump if that step is out
-	// of order with t: an earlier step with a time after t, or a later step with a time before t.
+	// Assume that the clock jumped if another step's time lies between the times of steps i and i+1, and is on the
+	// wrong side of t. That is the case for an earlier step with a time after t, and for a later step with a time
+	// before t.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }

@@ -311,7 +311,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error)
 		err = fmt.Errorf("it belongs to backup %q", m.ID)
 	}
 	if errors.Is(err, ErrNeedsUpgrade) {
-		// Callers skip this backup like a damaged one, so that they can still use the other backups.
+		// Report the backup as damaged, so that callers skip it and can still use the other backups.
 		return nil, damagedError{fmt.Errorf("cannot read backup %s: %w", id, err)}
 	}
 	if err != nil {

@@ -12,8 +12,9 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases that change sets have mentioned or dropped since the backup. If a restored key's
-	// lease is missing from leaseSet.live, the restore looks here. A lease can be missing for three reasons:
+	// fallback holds the leases that change sets have mentioned or dropped. It is cleared before each increment. If a
+	// restored key's lease is missing from leaseSet.live, the restore looks here. A lease can be missing for three
+	// reasons:
 	//   - The moment to restore is inside a segment.
 	//   - The lease was revoked while the last change set was being read.
 	//   - The restore missed the lease's grant. This can happen if the members' clocks differ, because segments

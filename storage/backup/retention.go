@@ -62,8 +62,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// rule.Within keeps all backups of the most recent period of that length. It also keeps the last backup
-		// before the period, because a restore to the start of the period needs that backup.
+		// Keep every backup that is less than rule.Within older than the newest backup. Also keep the last backup
+		// before that period, because a restore to the start of the period needs it.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
@@ -87,7 +87,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// The newest backup may come from a member that lagged. So also keep what "restore latest" would restore.
+	// The newest backup may come from a member that lagged. So also keep the backup that "restore latest" would use.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

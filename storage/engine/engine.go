@@ -54,11 +54,11 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// If the values of a key range are spread over more than this many blob files, rewrite them. The function Open
-	// raises the limit if the memtables are small.
+	// If the values of a key range are spread over more than this many blob files, rewrite the values. The function
+	// Open raises the limit if the memtables are small.
 	//
-	// Under sustained puts of 1 KiB, a limit of 20 would double the database's CPU time. It would not make lists
-	// any faster, because each blob file is in key order.
+	// Under sustained puts of 1 KiB, a limit of 20 would double the database's CPU time. It would not make lists any
+	// faster, because each blob file is in key order.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -110,8 +110,8 @@ type Config struct {
 	Clock  clock.Clock
 	// Fatal is called when the disk has failed and the database cannot continue. It is required, and must not block.
 	//
-	// A commit in progress is not durable, and must not be acknowledged. The committing goroutine exits after Fatal
-	// returns.
+	// A commit that is in progress at the time of the failure is not durable, and must not be acknowledged. The
+	// committing goroutine exits after Fatal returns.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.

@@ -46,7 +46,7 @@ func (s *Stalls) end() {
 	}
 }
 
-// total returns the duration of all stalls. It includes the current one, which may never end.
+// total returns the duration of all stalls. It includes the current one, because that stall might never end.
 func (s *Stalls) total() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -112,7 +112,7 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the initial limit on the changes that recount examines to update a key count (see
+	// maxRecounted is the initial limit on the changes that request.recount examines to update a key count (see
 	// recountLimit). If there are more changes than the limit, the caller must count the keys again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
@@ -131,8 +131,8 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Allow a few keys even if the request has used up its limit. Otherwise every further range, however small,
-	// would become a BulkDelete.
+	// Allow a few keys to be deleted one by one even if the request has used up its limit. Otherwise every further
+	// range, however small, would become a BulkDelete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -231,8 +231,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll splits sel into one part per store. need holds the parts whose keys must still be counted. found
-// holds a BulkDelete for each remaining part that has any keys, in key order.
+// countAll splits sel into one part per store. It returns the parts whose keys must still be counted. It also returns a
+// BulkDelete for each remaining part that has any keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {

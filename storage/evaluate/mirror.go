@@ -19,8 +19,8 @@ var (
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
-// Mirror replays the changes of a source cluster at their original revisions. Evaluation only assigns each change to
-// its group.
+// Mirror replays the changes of a source cluster at their original revisions. The changes are not evaluated again: each
+// one is just assigned to its group.
 //
 // A Mirror is atomic. Its fields take effect in the order in which they are declared.
 //

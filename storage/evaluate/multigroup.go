@@ -16,8 +16,8 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// Until a batch is applied, the caller must keep core and every other group that the batch touches on hold. A
-// group on hold has nothing in flight and evaluates no other requests.
+// Until a batch is applied, the caller must keep the core group on hold, as well as every other group that the batch
+// touches. A group on hold has nothing in flight and evaluates no other requests.
 type MultiGroup struct {
 	stage
 	router  Router
@@ -38,8 +38,8 @@ type groupBuilder struct {
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
-	// Revisions are the main revisions of the changes, in increasing order. It is empty if the effects concern
-	// only leases or a compaction.
+	// Revisions lists the main revisions of the changes, in increasing order. It is empty if the effects concern only
+	// leases or a compaction.
 	Revisions []int64
 }
 
@@ -153,7 +153,7 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 // advanceRevision implements scope. It records a revision that has no changes. The core group stores such revisions.
 func (c *MultiGroup) advanceRevision(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
-// join records in core that group g has joined a lease, unless g has joined it before.
+// join records in the core group that group g has joined a lease. It does nothing if g has already joined.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := c.Groups(id)
 	if slices.Contains(before, g) {
@@ -168,7 +168,7 @@ func (c *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
 }
 
-// revoked implements scope. It records in core that no group has keys attached to the lease any more.
+// revoked implements scope. It records in the core group that no group has keys attached to the lease any more.
 func (c *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
 		c.core().LeaseLeave(id, g)

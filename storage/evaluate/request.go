@@ -48,8 +48,8 @@ type request struct {
 	// beforeChanges holds functions that write the effects that must precede the key changes. The only such effects
 	// are the lease grants of a Mirror request.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds the functions that write effects after the key changes. These effects concern leases,
-	// compaction and records.
+	// afterChanges holds functions that write the effects that must follow the key changes. These effects concern
+	// leases, compaction and records.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
@@ -217,7 +217,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // Skipped for a single change: append is cheaper, as it zeroes no memory.
+			s.scope.grow(r.size) // Skip for a single change: append is cheaper, as it zeroes no memory.
 		}
 	}
 	for i := range r.changes {

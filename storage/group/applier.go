@@ -108,7 +108,7 @@ const maxInlineBytes = 256 << 10
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
 		// Leave long entries and configuration changes to the applier's goroutine. Applying a configuration change
-		// waits for the loop, so the loop would deadlock if it applied one itself.
+		// waits for the group's loop, so that loop would deadlock if it applied the change itself.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}

@@ -206,19 +206,19 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether id is the only voter and this replica has been removed from the group. If so, every
-// committed entry in this replica's log is also on that voter's disk, and this replica may vote for the voter without
-// comparing logs.
+// isLastVoter reports whether this replica has been removed from the group and id is the only remaining voter. If so,
+// every committed entry in this replica's log is also on id's disk, and this replica may vote for id without comparing
+// logs.
 //
-// The voter needs this replica's vote if it does not know that the removal is committed. A refusal would leave the
-// group without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
+// If the remaining voter does not know that the removal is committed, it still needs this replica's vote. A refusal
+// would leave the group without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search for
-	// one below sees only written entries, so return false while writes are pending. The candidate will ask again.
+	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search
+	// below sees only written entries, so return false while writes are pending. The candidate will ask again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -95,9 +95,9 @@ func (t Tail) LastToKeep(all []Tail) uint64 {
 	return t.Last
 }
 
-// MakeSole durably makes the given member the only replica of the group. It commits the entries up to the index last,
-// and discards any later ones. It then appends configuration changes that remove the other members, as listed by
-// Log.OtherReplicas.
+// MakeSole durably makes the given member the only replica of the group. It commits the entries with index <= last, and
+// discards any later ones. It then appends configuration changes that remove the members in others (see
+// Log.OtherReplicas).
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 // REQUIRES: last is at least Tail.Committed.
@@ -105,8 +105,8 @@ func (l *Log) MakeSole(member uint64, others []uint64, last uint64) error {
 	l.mu.Lock()
 	term := l.hard.GetTerm() + 1
 	l.mu.Unlock()
-	// First make member a voter. It may be a learner, and the removals below must not leave the group without a
-	// voter.
+	// First make the given member a voter. It may be a learner, and the removals below must not leave the group without
+	// a voter.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})

@@ -70,8 +70,8 @@ type Observer interface {
 	// LeadershipChanged is called on the loop when this replica starts or stops leading. A new leader first applies all
 	// entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
 	LeadershipChanged(term uint64)
-	// Fenced is called on the loop after the group applies an epoch's fence. The second argument is the ID of the
-	// last decision that the group has completed.
+	// Fenced is called on the loop after the group applies an epoch's fence. The second argument is the ID of the last
+	// multi-group change that the group has completed.
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()

@@ -43,7 +43,7 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the last decision that the group had completed when it applied that fence.
+	// completed is the ID of the last decision that the group had completed when it applied the batch's last fence.
 	completed uint64
 	// term is the term of the last entry.
 	term uint64
@@ -121,8 +121,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. For any other
-	// batch, the note can wait until the loop evaluates again.
+	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. The loop need not
+	// learn of any other batch until it evaluates again.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -126,8 +126,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// If the hard state's term is lower than the term at which the log begins, raise it to that term. Raft assumes
-	// that the hard state already holds that term, and never asks to write it.
+	// Raise the hard state's term to at least the term at which the log begins. Raft assumes that the hard state
+	// already holds that term, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -168,7 +168,8 @@ func (l *Log) checkAppliedLocked(applied uint64) error {
 	return nil
 }
 
-// start gives the log the state's applied index and configuration. It must be called before raft reads the log.
+// start initializes the log with the applied index and the configuration of the state machine. It must be called before
+// raft reads the log.
 func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -46,8 +46,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not
-	// bootstrapped here, the original log has been lost, together with the replica's vote.
+	// The store holds a snapshot, and a replica bootstraps its log before it receives one (see BeginEmpty). So if the
+	// log is not bootstrapped here, the original log has been lost, together with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -110,8 +110,8 @@ func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. The result has only metadata: the rows are sent outside raft,
-// and may be newer.
+// Snapshot implements raft.Storage. The result has only metadata. The group's rows are sent outside raft, and may be
+// newer than this metadata.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source

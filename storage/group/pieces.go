@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A very large entry might not fit in a message between members, or may delay other groups for too long. Such an entry is
-// cut into pieces. Each piece is a raft entry with the original epoch and number. The changes take effect with the last
-// piece (docs/protocol.md, 2).
+// A very large entry might not fit in a message between members, or may delay other groups for too long. Such an entry
+// is cut into pieces. Each piece is a raft entry that carries the epoch and the sequence number of the original entry.
+// The changes take effect with the last piece (docs/protocol.md, 2).
 
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.

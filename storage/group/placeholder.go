@@ -24,8 +24,8 @@ const (
 func (g *Group) proposeToRaft(data []byte) error {
 	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
 	//
-	// Also limit the total size of the lent entries. Raft's own limit on messages counts only the short
-	// placeholders, so raft could put all entries since the last Ready into one oversized message.
+	// Also limit the total size of the entries that placeholders stand for. Raft's own limit on messages counts only
+	// the short placeholders, so raft could put all entries since the last Ready into one oversized message.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)

@@ -177,8 +177,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending proposes, in order, the entries in flight that raft does not have yet. It pauses if the next piece of
-// a split entry would exceed maxFedBytes.
+// proposePending proposes, in order, the entries in flight that raft does not have yet. It holds back a piece of a
+// split entry if the data that is proposed but not yet applied would exceed maxFedBytes.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -219,8 +219,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the number of entries while another member is the raft leader. The limit is not needed while
-	// this replica leads, because it then appends only one entry at a time.
+	// maxForwarded limits the number of entries in flight while another member is the raft leader. The limit is not
+	// needed while this replica leads, because it then appends only one entry at a time.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -306,7 +306,7 @@ func (g *Group) evaluateEntry() {
 		}
 		if p.ctx.Err() != nil {
 			// The caller has given up, and the request has had no effect.
-			g.queue[i] = nil // If the loop ends during a later evaluation, failAll must not answer p again.
+			g.queue[i] = nil // If the group stops mid-batch, failAll must not answer p again.
 			p.fail(p.ctx.Err())
 			taken++
 			continue
@@ -371,8 +371,9 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm the epoch with core even if an entry is in flight. Waiting for that entry to commit is not enough: it can
-	// commit after a newer sequencer has acknowledged writes, and the answers to ps would miss those writes.
+	// Ask the core group to confirm the epoch, even if an entry is in flight. Waiting for that entry to commit is not
+	// enough: it can commit after a newer sequencer has acknowledged writes, and the answers to ps would miss those
+	// writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

@@ -14,8 +14,8 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue batches confirmations: all reads that arrive during one round share the next round (Ongaro, "Consensus:
-// Bridging Theory and Practice", 6.4). The loop owns it.
+// readQueue batches confirmations of leadership: all reads that arrive during one round share the next round (Ongaro,
+// "Consensus: Bridging Theory and Practice", 6.4). The group's loop owns the queue.
 type readQueue struct {
 	waiting []*read
 	// asked holds the reads of the current round.
@@ -43,8 +43,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Start a new round only if none is in progress. A repeated ReadIndex request keeps the round's number and
-	// reads, so that a late answer to the first request still confirms those reads.
+	// Start a new round only if none is in progress. A repeated ReadIndex request has the same round number and covers
+	// the same reads, so that a late answer to the first request still confirms them.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -37,7 +37,7 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 }
 
 // handleReadError is called when raft cannot read the log at index. It returns the error that raft should see. It runs
-// on the loop.
+// on the group's loop.
 func (g *Group) handleReadError(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		// This replica has not applied the unreadable entries yet, and cannot continue without them.
@@ -211,12 +211,12 @@ func (g *Group) TransferLeadership(to uint64) {
 	})
 }
 
-// ReportMemberDown notifies the group that a member is known to be down. If this leaves the group without a known
-// leader, an election need not wait for the election timeout. If campaign is true, this replica then starts the
-// election.
+// ReportMemberDown notifies the group that a member is known to be down. If that member was the leader, or no leader is
+// known, an election need not wait for the election timeout. In that case this replica starts the election if campaign
+// is true.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
-		g.rn.ReportUnreachable(member) // A leader then sends that member only one message at a time.
+		g.rn.ReportUnreachable(member) // A leader sends an unreachable member only one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {
 			g.rn.TransferLeader(g.cfg.Replica) // Abort the transfer, because raft drops proposals during it.
 		}

@@ -19,8 +19,8 @@ func (g *Group) noteTraced(ps []*Proposal) {
 	}
 }
 
-// logged records the step tracing.Logged in the traces in g.unlogged. It is called when appended entries have
-// become durable.
+// logged is called when appended entries have become durable. On the leader, it marks each trace in g.unlogged with
+// tracing.Logged.
 func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return

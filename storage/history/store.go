@@ -218,8 +218,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. Scrubs call it between steps, so that the
-// history never grows far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
+// scrub, so that the history never grows far beyond the limit.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return

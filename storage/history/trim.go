@@ -12,7 +12,8 @@ import (
 )
 
 // A 'd' row holds a time for one class. Versions of that class from before this time may be missing. The time is 0 if
-// no version is missing. It is Latest while the history is turned off for the class.
+// no version is missing. While the history is turned off for the class, the time is [Latest], which is after all real
+// times.
 //
 // If the operator removes a resource's own limits, the resource's row stays, because the limits may be set again.
 

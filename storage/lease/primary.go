@@ -10,16 +10,16 @@ type Remaining struct{ ID, Seconds int64 }
 
 // Renew gives a lease its full TTL again, and returns that TTL.
 //
-// If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges
-// the renewal. Otherwise the next primary would use an earlier checkpoint with less time.
+// If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges the renewal.
+// Otherwise the next primary would use an earlier checkpoint with less time.
 //
-// The caller must also confirm that this member still leads core. That proves that no other member ran Promote
-// before the renewal. There are two ways to confirm: a round of heartbeats that begins after Renew returns, or
-// applying the checkpoint of 0.
+// The caller must also confirm that this member still leads the core group, and thus that no other member ran Promote
+// before the renewal. To confirm this, it can either apply the checkpoint of 0, or complete a round of heartbeats that
+// begins after Renew returns.
 //
-// A lease whose time is up still has its keys, so it can be renewed until a call of Expired has returned the
-// lease. After that, Renew waits until the revocation is applied, and then returns ErrNotFound. If this member
-// is demoted during the wait, Renew returns ErrNotPrimary, because the lease may live on at the next primary.
+// A lease whose time is up still has its keys, so it can be renewed until a call of Expired has returned the lease.
+// After that, Renew waits until the revocation is applied, and then returns ErrNotFound. If this member is demoted
+// during the wait, Renew returns ErrNotPrimary, because the lease may live on at the next primary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -51,7 +51,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
 		// The lease is now renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
-		// Renew's caller may have to apply a checkpoint of 0, and the older checkpoint could otherwise overwrite it.
+		// Renew's caller may have to clear the stored remaining time with a checkpoint of 0, and the older checkpoint
+		// must not overwrite that one.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {

@@ -14,7 +14,8 @@ import (
 // never served. An unused log may mean that the member has lost its data. Such a member has forgotten its votes and the
 // writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// A peer with different routes cannot confirm, because the two members would store the same key in different groups.
+// A confirmation does not count if the peer has different routes, because the two members would store the same key in
+// different groups.
 //
 // checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the member
 // start if no peer answers.

@@ -53,7 +53,7 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that the group had completed when it last applied an epoch's
+	// completed is the ID of the group's last completed multi-group change, as of the most recently applied epoch
 	// fence.
 	completed atomic.Uint64
 }
@@ -111,7 +111,7 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):
-		return nil // The member will not start again.
+		return nil // A removed member never restarts, so it needs no flush.
 	case be.state == nil || err != nil:
 		return err
 	}

@@ -74,8 +74,8 @@ func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	return db, remove, nil
 }
 
-// linkState flushes the state, and creates a directory of hard links to its tables. The directory may exist even
-// if linkState returns an error.
+// linkState flushes the state, and creates a directory of hard links to its sstables. The directory may exist even if
+// linkState returns an error.
 func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err

@@ -25,12 +25,12 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds two values: the last revision at or before the mark that has a timestamp, and that timestamp in
-	// Unix milliseconds.
+	// Moment holds two values: the last timestamped revision at or before the mark, and its timestamp in Unix
+	// milliseconds.
 	//
-	// Cluster and Origin are not enough to identify a history. They can be equal for two clusters that were
-	// restored from the same backup, or for one cluster before and after a rollback. Moment tells such histories
-	// apart, even after a compaction.
+	// Cluster and Origin are not enough to identify a history. They can be equal for two clusters that were restored
+	// from the same backup, or for one cluster before and after a rollback. Moment tells such histories apart, even
+	// after a compaction.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters at the time the mark was made. If most of them have since been removed,
 	// the cluster may have been restarted with --force-new-cluster. In that case, any group may have lost changes

@@ -13,7 +13,8 @@ import (
 const maxJournaledLeases = 1 << 17
 
 // leaseJournal keeps recent lease grants, checkpoints and revocations in memory. Leases have no revisions, so without
-// the journal every change set would have to list all leases. Recording starts when the first cursor is taken.
+// the journal every change set would have to list all leases. Recording starts with the first call to the cursor
+// method.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.

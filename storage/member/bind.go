@@ -116,8 +116,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 // checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the member ought to join
 // a running one.
 //
-// If the new cluster can still form, checkNotMeantToJoin returns nil. The wrong flags may then be another member's, and
-// one misconfigured member must not keep the others from starting.
+// If the new cluster can still form, checkNotMeantToJoin returns nil. In that case the mistake may be in another
+// member's flags, and one misconfigured member must not keep the others from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

@@ -41,8 +41,8 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 // Close stops the member. It hands over the leadership of its groups if possible, and flushes the state. Requests in
 // progress fail with group.ErrStopped.
 //
-// Close returns in bounded time. After an error the databases may still be open, because the disk has failed or hangs.
-// The process should then exit; no acknowledged write is lost.
+// Close returns in bounded time. If the disk has failed or hangs, Close returns an error and may leave the databases
+// open. The process should then exit; no acknowledged write is lost.
 func (m *Member) Close() error {
 	var err error
 	m.closing.Do(func() {
@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // The task may be stuck in the handover, before its own m.stop.
+		m.stop() // The task may be stuck in the handover and never reach m.stop.
 	})
 	return err
 }
@@ -61,7 +61,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // Removal is not a database failure, so wait for a normal close.
+		failed = nil // Being removed is not a database failure, so wait for a normal close.
 	}
 	select {
 	case <-closed.done:

@@ -75,7 +75,7 @@ func compactionRevision(op evaluate.Op) int64 {
 }
 
 // wait blocks until this member refuses reads below rev.
-// REQUIRES: core has decided a compaction at rev or later.
+// REQUIRES: the core group has accepted a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
 		effective := c.effective.wait()

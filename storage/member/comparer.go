@@ -67,8 +67,8 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken limits how often compareSelf retries when other members have already compacted the revision that
-// it tries to compare.
+// maxOvertaken limits how many times compareSelf retries because other members have already compacted the revision
+// being compared.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
@@ -100,8 +100,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Some members have a different compacted revision, so compare only their live keys. If that yields no agreeing
-		// majority, compare again, and this time wait for all members.
+		// Some members have a different compacted revision. For those members, compare only the live keys. If there is
+		// still no agreeing majority, start over, and this time wait for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -134,7 +134,7 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // Ask after our own hash is done. A starting member may have connected by then.
+				<-hashing.Done() // Hash locally first; a starting member may connect meanwhile.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}

@@ -34,8 +34,8 @@ type recheck struct {
 	limit time.Duration
 }
 
-// note takes an answer that could not be compared. If a compaction is the reason, note adds the answering
-// member to the matching list in r.
+// note records why an answer could not be compared. If a compaction is the reason, note adds the answering member to
+// r.otherCompaction or r.compactedPast. Otherwise it does nothing.
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:

@@ -40,8 +40,8 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
-	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients cannot renew their
-	// leases as soon as the member is ready.
+	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients will be unable to
+	// renew their leases for some time after the member is ready.
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
@@ -127,7 +127,8 @@ const (
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
 	// logMemTables is the ratio of the log's memtable size to the state's memtable size. The state's memtable is
-	// smaller, so it fills up and is flushed first. Most log entries can then be truncated while still in memory.
+	// smaller, so it fills up and is flushed first. The log is truncated after each flush of the state, so most log
+	// entries are dropped while still in the log's memtable.
 	logMemTables = 2
 )
 

@@ -182,8 +182,8 @@ func (d *DataDir) loadUnderLock() error {
 	return nil
 }
 
-// Identity returns the directory's owner, or false if the directory is new. The caller must not modify the
-// result's slices.
+// Identity returns the identity of the member that owns the directory, or false if the directory is new. The caller
+// must not modify the result's slices.
 func (d *DataDir) Identity() (Identity, bool) {
 	if d.version == nil {
 		return Identity{}, false
@@ -270,7 +270,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// dir is empty, so it may be just a mount point. If LogDir is not empty, the logs have not been moved yet.
+	// dir is empty, so it may be just a mount point. If the old log database (LogDir) is not empty, the logs have not
+	// been moved to dir yet.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -333,8 +334,9 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// hasRows is true if log/ counts as a log database. An empty log/ counts only if state/ is empty too, as it is
-		// before a joining member's first start. If state/ has data, an empty log/ is just a mount point.
+		// hasRows is true if log/ holds a log database. An empty log/ is treated as a database only if state/ is also
+		// empty, as it is before a joining member's first start. If state/ has data, an empty log/ is just a mount
+		// point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -468,8 +470,8 @@ func (d *DataDir) makeDir() error {
 }
 
 // cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir ignores
-// this error for a parent that it has not changed. An earlier process cannot have created an entry in such a directory,
-// so there is nothing to sync.
+// such an error for a parent in which it has created nothing. It assumes that no earlier process could create an entry
+// there either, so there is nothing to sync.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

@@ -46,7 +46,7 @@ func (be *backend) forceNewCluster() error {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
-	// Change core last. Otherwise this member could make itself the sequencer before all groups are changed.
+	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(be.replicas) {
 		if len(others[i]) == 0 {
 			continue

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The format level that may be written (group.Formats) is a record of core. The sequencer raises it in three
-// steps, so that an older binary never encounters a newer format:
+// A record in the core group holds the format level (group.Formats) that members may write. The sequencer raises the
+// level in three steps, so that an older binary never encounters a newer format:
 //
 //  1. Every member, including learners, reports the level that it reads. If a member is unreachable, or does
 //     not implement the method, the level is not raised.
@@ -23,9 +23,9 @@ import (
 //     directory. Until this step any member can be downgraded.
 //  3. The record is written. A member that has applied it writes the new formats.
 //
-// No member joins between steps 2 and 3, because membership changes are blocked. A member that joins later reports
-// its level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a
-// restored cluster starts again at the first level.
+// No member joins between steps 2 and 3, because membership changes are blocked. A member that joins later reports its
+// level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a restored
+// cluster starts again at the first level.
 
 // formatsTable has one row, which maps the key formatsLevel to the format level in decimal. A missing row means
 // group.FirstFormats. Both strings are part of the file format, and should not be changed.
@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the level in the data directory. Usually it is recorded already. But if this member joined through a
-	// lagging member, it may have been given an outdated level.
+	// Record the level in the data directory. It is usually there already, but this member may have been given an
+	// outdated level if it joined through a lagging member.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

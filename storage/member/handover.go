@@ -209,7 +209,7 @@ func (ho *handover) successorWithTimeout() uint64 {
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		return nil // Avoid calling progress: it waits for core's loop, which may be blocked on the disk.
+		return nil // Skip core.progress: it waits for core's loop, which may block on I/O.
 	}
 	all, err := ho.backend.core.progress(ctx)
 	if err != nil {

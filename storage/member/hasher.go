@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but always hashes the versions that exist now, even if the last compaction was at
-// rev. So a restart does not change the result.
+// hashNow is like HashKV, but always hashes the versions that exist now. It never returns the checksum from before a
+// compaction at rev, so a restart does not change its result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }

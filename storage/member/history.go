@@ -151,8 +151,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// h is incomplete if timestamps were not yet recorded at t, or if this group's timestamps for t may have been
-		// deleted.
+		// Mark h as incomplete if timestamps were not yet being recorded at time t, or if this group's timestamps for t
+		// may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}

@@ -25,7 +25,7 @@ type InitialCluster struct {
 }
 
 // ParseInitialCluster parses the value of --initial-cluster: comma-separated pairs of name=peerURL. A name may be
-// repeated with another URL. It rejects every value that etcd rejects.
+// repeated with another URL. ParseInitialCluster rejects every value that etcd rejects.
 func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	byName := map[string][]string{}
 	for pair := range strings.SplitSeq(value, ",") {

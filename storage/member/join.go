@@ -78,8 +78,8 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout bounds one round of requests to the members of a cluster. If twice the dial timeout is longer, as
-// with a long election timeout, that limit applies instead.
+// joinTimeout bounds one round of requests to the members of a cluster. The actual limit is the greater of joinTimeout
+// and twice the dial timeout, which grows with the election timeout.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.

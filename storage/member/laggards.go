@@ -82,8 +82,9 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of a snapshot. It returns the number of consecutive failures, or after a success, the number
-// of failures that preceded it. news reports whether the outcome differs from the previous one.
+// end records the outcome of a snapshot, and returns the number of consecutive failures. After a success, it returns
+// the number of failures before that success. The result news reports whether the outcome differs from the previous
+// outcome.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -134,9 +135,8 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for a replica was sent in the given term and has failed.
-// While a snapshot is being sent, needsSnapshot returns false: the receiving member itself reports that it is
-// restoring (see serveAppliedIndexes).
+// needsSnapshot reports whether the last snapshot for a replica was sent in the given term and has failed. It returns
+// false while a snapshot is being sent. The receiving member reports that case itself (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -175,8 +175,8 @@ func (g *leaderPlacer) checkSequencer() {
 	}
 }
 
-// onLost is called when another member's process has terminated. If that member led core, the remaining members
-// campaign one after another, without waiting for the election timeout.
+// onLost is called when another member's process has terminated. If that member led the core group, the remaining
+// members campaign one after another, without waiting for the election timeout.
 func (g *leaderPlacer) onLost(id uint64) {
 	led := g.backend.core.Status().Leader == id
 	for _, rep := range g.backend.replicas {

@@ -45,7 +45,7 @@ type LeaseInfo struct {
 	Keys [][]byte
 }
 
-// LeaseRenew resets a lease's time to live, and returns it in seconds. It may return lease.ErrNotFound.
+// LeaseRenew resets a lease's TTL, and returns the new TTL in seconds. It may return lease.ErrNotFound.
 func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
 	reply, err := m.seq.ask(ctx, methodRenew, binary.AppendVarint(nil, id))
 	if err != nil {

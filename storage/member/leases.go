@@ -18,11 +18,11 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	pauseMu sync.Mutex // guards released; serializes maybePauseLeases; taken before the records and Lessor locks
+	pauseMu sync.Mutex // guards pausing and l.released; taken before records and Lessor locks
 	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
 	released bool
 
-	mu     sync.RWMutex // guards joined; no lock is taken after it
+	mu     sync.RWMutex // guards l.joined; no other lock is taken while it is held
 	joined map[int64][]mvcc.GroupID
 }
 

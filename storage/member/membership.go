@@ -38,7 +38,7 @@ type membership struct {
 	// loadMu is held while the members are read from core's state. mu may be taken after it.
 	loadMu sync.Mutex
 
-	mu sync.Mutex // guards the fields below; no lock is taken after it
+	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// members is sorted by ID.
 	members []Info
 	// removed holds the IDs of all former members.

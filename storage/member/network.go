@@ -91,8 +91,8 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
 // expectAll starts to measure the silence of each connected member that has never sent a raft message to this member. A
-// new sequencer calls expectAll: followers send each other no raft messages, so it might never have heard from some
-// members.
+// new sequencer calls expectAll, because it may never have heard from some members: followers send each other no raft
+// messages.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
@@ -142,8 +142,8 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy counts the healthy members, including this one. Another member is healthy if it is not silent and has
-// been connected for the given duration.
+// countHealthy counts the healthy members, including this one. Another member is healthy if it has been connected for
+// the given duration and has not gone silent (see isSilent).
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()

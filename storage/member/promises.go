@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// A promises value sends the sequencer's promises to the other members (docs/protocol.md, 4). Those members use
-// the newest promise to determine how far their replicas lag.
+// The promises type sends the sequencer's promises to the other members (docs/protocol.md, 4). Those members use the
+// newest promise to determine how far their replicas lag.
 type promises struct {
 	*env
 	backend *backend

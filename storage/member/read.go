@@ -90,7 +90,7 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// If w.Begin is set, check the table version just before calling it. Otherwise check the version after the
+	// If w.Begin is set, check the table version just before calling w.Begin. Otherwise check the version after the
 	// read.
 	walk, begun := *w, false
 	if w.Begin != nil {
@@ -181,7 +181,8 @@ func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 // Changes calls fn for every change to the span (key, end) in the main revisions [from, to], in revision order. The
 // events have no PrevKv. Changes stops at the first error of fn. If the range starts below the compacted revision,
 // Changes returns mvcc.ErrCompacted without calling fn.
-// REQUIRES: all revisions in [from, to] are closed.
+//
+// REQUIRES: all revisions in [from, to] are closed, that is, this member has applied everything up to them.
 func (m *Member) Changes(
 	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -192,8 +193,10 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes in one closed main revision, or returns mvcc.ErrCompacted. forEach walks the
+// ChangesAt opens a view of the changes in the main revision rev, or returns mvcc.ErrCompacted. forEach walks the
 // changes as Member.Changes does, and may be called once. The caller must call release to close the view.
+//
+// REQUIRES: rev is closed, that is, this member has applied everything up to rev.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped

@@ -137,7 +137,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
 		// MinCoreIndex makes every read wait until core has applied the latest change to the cluster's records, such as
-		// users. So when the first users are added, even a member whose core replica lags sees them.
+		// users. So a member sees the cluster's first users even if its replica of core lags.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

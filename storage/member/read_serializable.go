@@ -25,8 +25,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer may be able to read above its closed revision, because it has already applied every
-	// write that it acknowledged.
+	// A former sequencer has applied every write that it acknowledged, even writes above its closed revision. So it may
+	// be able to read at its present revision without waiting for that revision to close.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
@@ -55,8 +55,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// The closed revision must reach the compacted revision, or there is no revision left to read. So unlike the
-	// wait above, this one has no timeout.
+	// Unlike the wait above, this one has no timeout: no revision can be read until the closed revision reaches the
+	// compacted revision.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}

@@ -15,8 +15,8 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the first closed revision that core's leader has announced to this member, in a promise. The
-	// member has caught up once it reaches this revision.
+	// firstPromise is the closed revision in the first promise that this member received from core's leader (see
+	// promises.go). The member has caught up once it reaches this revision.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool

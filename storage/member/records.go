@@ -59,7 +59,8 @@ func (rs *records) invalidate(tables []string) []string {
 	return tables
 }
 
-// recordsChanged is called with the tables that core has changed, or with nil if any table may have changed.
+// recordsChanged is called with the tables that have changed in the core group, or with nil if any table may have
+// changed.
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.invalidate(tables)
 	if slices.Contains(tables, MirrorTable) {
@@ -120,8 +121,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The read below may miss a concurrent change, but stale rows do not stay in the cache. After core applies a
-	// change, it takes rs.mu and invalidates the table, so the invalidation comes after this function returns.
+	// The read below may miss a concurrent change, but stale rows do not stay in the cache. After applying a change,
+	// core invalidates the table under rs.mu. This function runs with rs.mu held, so the invalidation comes after it
+	// returns.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It also makes this member refuse connections
-// from each removed member that no local group needs any longer (see stillNeeded).
+// load reads the members from core's state, and connects to them. It also makes this member refuse connections from
+// each removed member, unless a local group still needs that member (see stillNeeded).
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
@@ -33,8 +33,8 @@ func (ms *membership) load() error {
 	// Before refusing a removed member's connections, flush the state, so that the removal is durable in every group. A
 	// refused member stops, and then no group can get its vote or its commit index.
 	//
-	// Do not flush while a group still needs the removed member. The flush erases the member's address from disk, so
-	// the group could not reach the member after a restart.
+	// While a group still needs the removed member, neither refuse the member nor flush. A flush would erase the
+	// member's address from disk, so the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err

@@ -29,8 +29,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the directory has lost data that it is known to have held. Both
-// arguments describe core: how far its state has been applied, and whether it has a log.
+// CheckNotLost returns an error if the directory has lost data that it is known to have held. Both arguments describe
+// the core group: how far its state has been applied, and whether it has a log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

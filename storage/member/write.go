@@ -28,14 +28,13 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns
-// an error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome
-// is unknown.
+// Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
+// error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// The last argument is the table version against which the caller has checked the request. If that version was
-// already outdated before the call, Do fails with evaluate.ErrRecordsChanged. The sequencer first checks the
-// version, and then evaluates the request. If the table changes between these two steps, the request is treated
-// as if it had run before the change.
+// If the caller has checked the request against a table of records, such as the auth table, the last argument is the
+// version of that table. If that version was already outdated before the call, Do fails with
+// evaluate.ErrRecordsChanged. The sequencer first checks the version, and then evaluates the request. If the table
+// changes between these two steps, the request is treated as if it had run before the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
@@ -93,7 +92,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // applied every write that was acknowledged in earlier epochs.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check the table version on every attempt, because counting the keys to delete may take a long time.
+		// Check the table version on every attempt. Counting the keys to delete may take a long time, and the table can
+		// change meanwhile.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}

@@ -132,7 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written counts only fully applied entries (long_entry.go).
+			applied.Written -= freed // Written omits a partly applied entry (long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -262,8 +262,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Write the row that joins g to the lease even if the lease already existed. The existing lease may be a new
-		// one that reuses the ID of a revoked lease, so the row may be missing.
+		// Write the row that joins g to the lease, even if the lease was found above. The original lease may have been
+		// revoked and its ID reused, in which case the row may be missing.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -52,8 +52,8 @@ func (n *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or a
-// compaction has overtaken the count. The caller should retry.
+// ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or the revision being
+// counted has just been compacted. The caller should retry.
 var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
 // Select counts the keys of a selection at the newest applied revision.

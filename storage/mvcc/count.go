@@ -33,7 +33,7 @@ type Counts struct {
 func spanCountKey(span Span, rev int64) countKey {
 	k := countKey{rev: rev, start: string(span.Key), end: string(span.End)}
 	if span.End == nil {
-		k.end = "\x00" // No real End is "\x00", because End is greater than Key.
+		k.end = "\x00" // Marks a nil End. A real End exceeds Key, so it is never "\x00".
 	}
 	return k
 }

@@ -12,19 +12,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A replica that lags behind the truncated log receives its group's rows. An Export produces chunks
-// of them, and an Ingest on the other side consumes them.
+// If a replica needs log entries that have been truncated, it receives its group's rows instead. An Export packs the
+// rows into chunks, and an Ingest on that replica consumes the chunks.
 //
 //	rows   1 | key length | key | value length | value | ... | checksum (4)
 //	end    2 | number of rows (8) | checksum (4)
 //
-// The lengths are varints, and the rows are in key order across all chunks. The checksum is the
-// CRC-32C of all chunks so far, without their checksums, so a missing, repeated or foreign chunk is
-// detected at once. The format is part of the protocol between members, and should not be changed;
-// a kind of chunk may be added.
+// The lengths are varints, and the rows are in key order across all chunks. The checksum is the CRC-32C of all chunks
+// so far, without their checksums, so a missing, repeated or foreign chunk is detected at once. The format is part of
+// the protocol between members, and should not be changed; a kind of chunk may be added.
 //
-// The rows that describe the member rather than the group, metaClosed and metaRestored, are
-// omitted.
+// The rows that describe the member rather than the group, metaClosed and metaRestored, are omitted.
 const (
 	chunkRows = 1
 	chunkEnd  = 2

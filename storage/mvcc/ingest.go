@@ -251,7 +251,7 @@ func (in *Ingest) closeTable() error {
 // Applied returns the applied position stored in the received rows. It is valid after the last chunk.
 func (in *Ingest) Applied() Applied { return in.applied }
 
-// ConfState returns the raft configuration that the received rows record, or nil. It is valid after the last chunk.
+// ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
 // Scrubbed returns the scrubbed revision of the received rows. Older versions may be missing. The result is valid

@@ -119,8 +119,8 @@ type scrubRound struct {
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the revision up to which the keeper will have received all freed versions at the end of this
-	// round. findAllReplaced passes it to Keeper.EndRound.
+	// keptUpTo is the revision that findAllReplaced passes to Keeper.EndRound. By the end of this round, the keeper
+	// will have received every version that is freed at or below that revision.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
 	// revision of the previous round, because the tombstones of that revision have not been deleted yet.

@@ -7,12 +7,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// One revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in
-// many steps.
+// One revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
+// steps.
 //
-// Older revisions are unreadable after the first step. So that step already records the long revision as
-// scrubbed, although more steps remain. A crash may prevent the remaining steps. To make up for them, the first
-// scrub after Open starts one revision early.
+// Older revisions are unreadable after the first step. So that step already records the long revision as scrubbed,
+// although more steps remain. A crash may leave those steps undone, so the first scrub after Open starts one revision
+// early.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -25,8 +25,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong ends the round just before the given main revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If main is the next revision to scrub, this round has nothing left to do. scrubLong will handle that
-	// revision.
+	// If no revision before main is left to scrub, this round is empty. scrubLong will then handle main.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return

@@ -24,8 +24,7 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// scrubbing is the revision that the scrubbed field will advance to. It is set before the versions are
-	// deleted.
+	// scrubbing is the next value of Store.scrubbed. It is set before the versions are deleted.
 	scrubbing atomic.Int64
 	// partlyScrubbed is set while a long revision is being scrubbed in steps. That revision is already recorded as
 	// scrubbed, although some steps remain (scrublong.go).

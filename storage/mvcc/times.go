@@ -117,9 +117,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack delays the deletion of old times, so that many are deleted at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be
-// read. It keeps only the newest timestamp before t, because the revisions that follow that timestamp may have
-// none of their own.
+// ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be read. The
+// newest of these timestamps is kept, because the revisions that follow it may have no timestamp of their own.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Keep an Ingest from replacing the rows meanwhile.
 	s.scrubMu.Lock()

@@ -158,8 +158,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key, newest first. It is faster than Versions. The newest flag
-// marks the first version of each key.
+// VersionsByKey calls fn for every version, key by key, newest first. It is faster than Versions. The argument newest
+// is true for the first version of each key.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version

@@ -33,10 +33,9 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set if nextNotice is not yet due when a frame is
-	// built. A notice becomes due once all records that were queued before it have left the queue. A replacement
-	// is queued later, so it may become due later. Without pinning, a steady stream of replacements could prevent
-	// any notice from being sent.
+	// noticePinned keeps nextNotice from being replaced. A notice becomes due once all records that were queued before
+	// it have left the queue. If nextNotice is not yet due when a frame is built, it is pinned. Without pinning, a
+	// steady stream of replacements, each due later than the last, could prevent any notice from being sent.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while the timer for lazy records is running.
 	urgent, armed bool

@@ -24,7 +24,7 @@ type peer struct {
 	complaints throttle.Throttle
 	ctx        context.Context
 	cancel     context.CancelFunc
-	// A signal on kicks shortens the pause between two attempts to connect. The channel has a buffer of one.
+	// kicks receives a signal to shorten the pause between two attempts to connect. The channel has a buffer of one.
 	kicks chan struct{}
 	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
 	// from this channel.
@@ -179,8 +179,8 @@ func (p *peer) sleep(d time.Duration) bool {
 	case <-p.kicks:
 	default:
 	}
-	// Always wait for the minimum pause. Kicks may arrive as fast as connections fail, and would otherwise cause a
-	// tight redial loop.
+	// Always wait for the minimum pause. Calls of peer.kick may come as fast as connections fail, and would otherwise
+	// cause a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()
@@ -203,8 +203,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect tries each URL, and then asks for a callback. It returns nil if all attempts fail. In that case allRefused
-// reports whether every URL refused the connection.
+// connect dials each of the peer's URLs. If none works, it asks the peer to call back. It returns nil if all attempts
+// fail. In that case allRefused reports whether every URL refused the connection.
 func (p *peer) connect() (s *outbound, allRefused bool) {
 	urls := p.routes()
 	allRefused = len(urls) > 0

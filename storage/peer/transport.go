@@ -26,8 +26,8 @@ type Handler interface {
 	// Raft receives a raft message for a group, and takes ownership of the payload. It is not called concurrently for
 	// one member. It must not block.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives the newest notice of a member, in order with its raft messages, and takes ownership of the
-	// payload. It must not block.
+	// Notice receives the newest notice from a member, in order with that member's raft messages, and takes ownership
+	// of the payload. It must not block.
 	Notice(from uint64, payload []byte)
 	// Call answers a call. The sender ID is 0 for a call made with Ask. ctx ends when the caller gives up or becomes
 	// unreachable. The handler owns the payload, and must not modify the reply after returning it.

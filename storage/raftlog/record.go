@@ -283,7 +283,8 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 	return b, nil
 }
 
-// decodeEntry decodes the item of an entry. It returns false if the item is damaged or is not the expected entry.
+// decodeEntry decodes row, which holds an itemEntry. It returns false if the item is damaged or is not the expected
+// entry.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
 	data := row[entryBytes:]
 	be := binary.BigEndian

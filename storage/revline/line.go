@@ -65,7 +65,7 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision of this member's last epoch that has been applied here. It is set when that
+	// ownRevision is the greatest revision that this member has applied from its own last epoch. It is set when that
 	// epoch ends, and is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported. If the report arrives during this
@@ -150,9 +150,11 @@ func (l *Line) revisionLocked() int64 {
 	return rev
 }
 
-// Begin starts this member's epoch. The epoch's revisions are above every revision that this member has
-// applied. Begin returns false if the epoch has already ended.
-// REQUIRES: epoch is greater than all earlier epochs, and all groups have completed core's decisions.
+// Begin starts this member's epoch. The epoch's revisions are above every revision that this member has applied. Begin
+// returns false if the epoch has already ended.
+//
+// REQUIRES: epoch is greater than all earlier epochs, and every multi-group transaction that the core group has decided
+// is complete in all groups (docs/protocol.md, 6).
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
 		if epoch <= l.epoch {
@@ -166,7 +168,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		if l.seenRevision > l.revisionLocked() {
 			// A later sequencer has reported a revision that this member has not applied yet (ObserveRevision).
-			// If this epoch began, it would close that revision too early.
+			// Beginning this epoch would close that revision too early.
 			return
 		}
 		ok = true
@@ -202,8 +204,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Group g may ask for a revision although it has just applied the next sequencer's fence. Do not track such a
-	// revision: its change is never applied, and the next sequencer may hand out the same number again.
+	// Group g may already have applied the next sequencer's fence. In that case, do not track the revision: its change
+	// will never be applied, and the next sequencer may hand out the same number again.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}

@@ -22,7 +22,7 @@ type merge struct {
 	last heldRevision
 	// largest is the queued revision with the most bytes, if known.
 	largest heldRevision
-	// bulk holds the bulk deletes in revision order. The queues field holds no events for them.
+	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
 	// missingRev, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
 	// that revision.
@@ -65,8 +65,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's next events to the merge, and returns the publications up to the closed revision, in
-// order. It also reports whether any events were dropped to stay within the size limit.
+// addAndTake adds a group's next events to the merge, and returns the updates for the sink up to the closed revision,
+// in order. It also reports whether any events were dropped to stay within the size limit.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -242,8 +242,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 // next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
 // closed revision. The caller may take events from the returned queue up to, but not including, position end.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// end starts at the first revision that is not closed. The loop lowers end to the earliest event in any queue
-	// other than the returned one.
+	// Initially, end is the first revision that is not closed. The loop lowers end to the earliest event in the queues
+	// other than oldest.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

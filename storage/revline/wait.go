@@ -16,7 +16,7 @@ type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
 	// Indexes holds a log index for each group, in the order of Config.Groups. A group must apply its log up to that
-	// index before it is read.
+	// index before it serves the read.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
@@ -119,7 +119,7 @@ func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until the given groups have no outstanding revision at or below the given one. It returns
+// WaitSettled blocks until the given groups have no outstanding revision at or below the given revision. It returns
 // ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {

@@ -286,7 +286,7 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
 // the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before it is confirmed.
+	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before raft confirms it.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})

@@ -32,8 +32,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 	return sum, maxRevision, err
 }
 
-// liveAt returns the keys that exist at the given revision. It maps each key to the revision at which the key
-// was last written up to then. It also returns the greatest revision in the file.
+// liveAt returns the keys that exist at the given revision, each mapped to its mod revision at that point. It also
+// returns the greatest revision in the file.
 func (f *File) liveAt(ctx context.Context, revision int64) (live map[string]mvcc.Revision, maxRevision int64, err error) {
 	live = map[string]mvcc.Revision{}
 	maxRevision, err = f.Versions(ctx, func(v *mvcc.Version) error {

@@ -20,7 +20,8 @@ func scratchFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
 }
 
-// withScratch calls fn with a private temporary directory inside parent, and a progress bar for total bytes.
+// withScratch calls fn with a private temporary directory inside parent, and a progress bar that is full at total
+// bytes.
 func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.Scratch, *progress) error) error {
 	dir, err := os.MkdirTemp(parent, "pebbledash-")
 	if err != nil {

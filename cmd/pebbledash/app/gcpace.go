@@ -12,7 +12,7 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom. If the store is small, this headroom is much of the process's memory.
+	// minHeadroom is the smallest heap headroom. With a small store, it makes up much of the process's memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8

@@ -262,7 +262,7 @@ func (f *historyFlags) selection(args []string, labelled string) ([]target, labe
 	return targets, selector, err
 }
 
-// target returns the target of an object, or of all objects of a resource if name is "".
+// target returns the key range of the named object, or of all objects of the resource if name is "".
 func (f *historyFlags) target(path string, scope objects.Scope, name string) target {
 	in := func(namespace string) target {
 		key := path + "/"
@@ -437,8 +437,8 @@ func (a *historyReader) definitions(f *historyFlags, name string) (found []objec
 			return nil
 		})
 	}
-	// The name of a CustomResourceDefinition has the form plural.group. If name may have this form, look it up
-	// directly first, because reading all definitions can be slow.
+	// A CustomResourceDefinition is named plural.group. If the given name contains a dot, first look for a definition
+	// with that name, because reading all definitions can be slow.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}

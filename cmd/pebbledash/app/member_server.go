@@ -405,7 +405,7 @@ func (j *memberServer) checkInitialCorruption() error {
 		return nil // the member was stopped during the comparison
 	}
 	if stopped := j.member.Err(); stopped != nil {
-		return stopped // For example, the member was removed during the comparison.
+		return stopped // The member stopped meanwhile, perhaps because it was removed.
 	}
 	if err != nil {
 		return fmt.Errorf("cannot compare this member's data with the other members (--feature-gates=InitialCorruptCheck=true): %w", err)

@@ -126,7 +126,7 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 	return cmp.Or(err, pagerError(s.pager, pager.Wait()))
 }
 
-// pagerError returns an error only if the pager does not exist. Other exit codes are ignored.
+// pagerError returns an error only if the pager does not exist (exit code 127). It ignores other exit codes.
 func pagerError(name string, err error) error {
 	const notFound = 127
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {

@@ -1,3 +1,3 @@
-// Package calls records which functions of this module a member calls for one put. It checks the tables of
-// docs/architecture.md against those calls. It has only tests.
+// Package calls records the functions of this module that a member calls during one put. It checks that the calls
+// listed in docs/architecture.md occur, in that order. It has only tests.
 package calls

@@ -1,9 +1,9 @@
-// Package s3 stores a repository of backups in an S3 bucket, with minio-go. It implements backup.Store,
-// and all methods may be called concurrently.
+// Package s3 stores a repository of backups in an S3 bucket, with minio-go. It implements backup.Store, and all methods
+// may be called concurrently.
 //
-// It needs these operations below the prefix: GetObject, PutObject, DeleteObject, ListBucket,
-// AbortMultipartUpload and, optionally, ListBucketMultipartUploads. Reads and lists must reflect
-// completed writes, as they do in Amazon S3.
+// It needs permission for these operations under the repository's prefix: GetObject, PutObject, DeleteObject,
+// ListBucket, AbortMultipartUpload and, optionally, ListBucketMultipartUploads. Reads and lists must reflect completed
+// writes, as they do in Amazon S3.
 //
 // # Invariants
 //

@@ -15,9 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// A lock is an object locks/<use>-<random> that its holder rewrites periodically. A process first writes its own lock,
-// and then lists the others. So if two locks conflict, at least one process sees both. The age of a lock is measured by
-// the bucket's clock, so the clocks of the writers do not matter.
+// A lock is an object named "locks/<use>-<random>". Its holder rewrites it periodically. A process first writes its own
+// lock, and then lists the others. So if two locks conflict, at least one process sees both. The age of a lock is
+// measured by the bucket's clock, so the clocks of the writers do not matter.
 //
 // A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss, but
 // backup.Repository.Prune is safe even if the loss goes unnoticed.
@@ -129,12 +129,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The date of our own lock serves as the current time (now). Another lock has expired if its date differs from
-		// now by more than lockLife, in either direction. A date in the future means that the bucket's clock was set
-		// back.
+		// The date of our own lock serves as the current time. Another lock has expired if its date differs from ours
+		// by more than lockLife, in either direction. A date in the future means that the bucket's clock was set back.
 		//
-		// But now is stale if this process was frozen after it wrote its lock. The date of a live lock could then be
-		// far in the future. So treat a lock that has changed since firstListing as live, whatever its date.
+		// But our date is stale if this process was frozen after it wrote its lock. The date of a live lock could then
+		// be far in the future. So treat a lock that has changed since firstListing as live, whatever its date.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

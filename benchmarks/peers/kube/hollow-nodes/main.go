@@ -1,7 +1,7 @@
 //go:build ignore
 
-// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one process each. A hundred of
-// them then take 0.5 GiB instead of 8.
+// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one process each. This cuts
+// the memory of 100 kubelets from 8 GiB to 0.5 GiB.
 //
 //	hollow-nodes -nodes FILE [-first-port N] [-stagger 50ms] [kubemark's flags...]
 //

@@ -44,8 +44,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// Each record becomes a voter, but this member can be only one voter. The second one would never
-					// start.
+					// Each record becomes a voter, but this member can run as only one of them. The other voter would
+					// never start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
 				}

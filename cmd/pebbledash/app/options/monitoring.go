@@ -65,7 +65,7 @@ func (o *MonitoringOptions) Validate() []error {
 	return errs
 }
 
-// validateAuditWebhook checks the flags that the audit webhook needs. Some of them belong to other sections.
+// validateAuditWebhook checks the flags that the audit webhook needs, including those outside MonitoringOptions.
 func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 	if len(c.o.Monitoring.AuditWebhookAllowedCN) == 0 {
 		return nil

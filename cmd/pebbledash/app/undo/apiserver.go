@@ -85,7 +85,7 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 			return nil
 		})
 	}
-	_ = g.Wait() // The errors were already passed to report.
+	_ = g.Wait() // Each error was already reported.
 }
 
 // AwaitDeletions waits for the namespaces and CustomResourceDefinitions that were being deleted when Resolve

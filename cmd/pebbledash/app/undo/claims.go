@@ -162,7 +162,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 }
 
 // guardDeletingClaim handles a PersistentVolumeClaim that is being deleted. If the deletion will erase the claim's
-// disk, it warns the user, and refuses updates to the workloads that use the claim.
+// disk, guardDeletingClaim warns the user, and refuses updates to the workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The name is empty (no volume), or unsafe to print in a command.

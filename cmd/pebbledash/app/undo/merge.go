@@ -98,9 +98,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. If sampleItem names key fields, items are matched by
-// those fields instead of by value. mergeLists returns false if either version is not a list or has duplicate
-// items.
+// mergeLists merges two versions of a list item by item. If sampleItem.Key is set, items are matched by the fields in
+// that key instead of by value. mergeLists returns false if either version is not a list or has duplicate items.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

@@ -43,7 +43,7 @@ type rule struct {
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
-	// kinds lists name patterns. An object whose kind matches one of them always falls under the rule.
+	// kinds holds patterns for kind names. An object whose kind matches one of them always falls under the rule.
 	kinds []string
 }
 
@@ -165,8 +165,8 @@ func (r *rule) advice() string {
 
 // Caution returns the reason why applying an object's old manifest may do harm, or "" if there is none.
 //
-// omit is true if users do not write manifests for such an object. This applies to certificate requests, and to objects
-// that hold a controller's state.
+// omit is true if obj is a certificate request or holds a controller's state. Users do not write manifests for such
+// objects.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {

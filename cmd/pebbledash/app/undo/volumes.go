@@ -88,8 +88,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, not its version at the moment that the undo returns to. An older version may
-	// have a different reclaim policy, and restoring that policy could erase the disk.
+	// Use the volume's newest version, not the version from the undo's target time. An older version may have a
+	// different reclaim policy, and restoring that policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -97,7 +97,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Restore the namespace first: reusing its name could expose the data.
+	volume.needs = slices.Clone(claim.needs) // Namespace first, or another user could take its name and the data.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
