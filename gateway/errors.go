@@ -54,9 +54,9 @@ var translations = [...]translation{
 	{member.ErrTooLargeToForward, status.Error(codes.InvalidArgument, "pebbledash: request is too large: requests over "+
 		"64 MiB must be sent directly to the leader")},
 	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 1 GiB of keys and values "+
-		"may be changed at once; delete a smaller range")},
+		"may be changed in one request; delete a smaller range")},
 	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 48 MiB of keys and values "+
-		"may be changed at once until all members have been upgraded; delete a smaller range")},
+		"may be changed in one request until all members have been upgraded; delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
 	{revline.ErrEpochEnded, rpctypes.ErrGRPCLeaderChanged},

@@ -85,7 +85,7 @@ func (s *segmenter) step(ctx context.Context) {
 	}
 	if !s.loggedAt.IsZero() && err == nil {
 		s.loggedAt = time.Time{}
-		s.cfg.Logger.Info("resumed storing changes", "revision", to.Revision)
+		s.cfg.Logger.Info("resumed storing changes in the backup repository", "revision", to.Revision)
 	}
 
 	s.mu.Lock()

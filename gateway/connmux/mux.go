@@ -26,7 +26,7 @@ const tlsHandshake = 0x16
 
 var (
 	errNotOurs  = errors.New("connmux: the connection was not accepted through Mux.Listener")
-	errNoClient = errors.New("connmux: a Mux has no client side")
+	errNoClient = errors.New("connmux: a Mux only accepts connections, and cannot be used to dial")
 )
 
 // Config configures a Mux.

@@ -138,7 +138,7 @@ func (c serverCredentials) Clone() credentials.TransportCredentials { return c }
 func (serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	own, ok := c.(*serverConn)
 	if !ok {
-		return nil, nil, errors.New("loopback: the connection is not from a Loopback")
+		return nil, nil, errors.New("loopback: only in-process connections are accepted")
 	}
 	return c, authInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, own.trusted}, nil
 }

@@ -21,7 +21,7 @@ const (
 	cursorLen  = 8
 )
 
-var errBadCursor = errors.New("auditlog: another member sent a message without a valid cursor")
+var errBadCursor = errors.New("auditlog: another member sent a message without a valid position in the audit log")
 
 // Outbox answers another member's call of Config.Fetch. The answer holds a new cursor, followed by the requests that
 // come after the given cursor. The answer omits the requests that this member has copied from other members.

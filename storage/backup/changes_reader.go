@@ -35,7 +35,7 @@ type ChangesReader struct {
 	err     error
 }
 
-var errMalformed = errors.New("the changes are malformed")
+var errMalformed = errors.New("the backed-up changes are malformed")
 
 // ReadChangesHead reads the head of a change set.
 func ReadChangesHead(in io.Reader) (ChangesHead, error) {

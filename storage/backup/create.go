@@ -294,7 +294,7 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
 		return fmt.Errorf("cannot choose an ID for the new backup: repository %s contains backup %q, whose ID is not a "+
-			"timestamp; change the name of that backup's manifest file back to the original", c, m.BasedOn)
+			"timestamp; if its manifest file was renamed, restore the original name", c, m.BasedOn)
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {

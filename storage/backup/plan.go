@@ -80,7 +80,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; without this backup (the newest), the cluster's latest state cannot be determined; "+
-			"to restore, set --at to a time or revision, or set --line to a name from \"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
+			"to restore, set --at to a time or revision, or set --line to a value from the LINE column of "+
+			"\"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -89,7 +90,7 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	newest := newestEnd(lines)
 	if p := newest.plan; newest.hole != nil {
 		return nil, fmt.Errorf("backup line %s is incomplete: %v; the latest restorable point is %v; "+
-			"to restore it, use --line=%s --at=%d",
+			"to restore to that point, use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
 	return newest.plan, nil

@@ -185,7 +185,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 		return err
 	}
 	if rs.position.Revision != p.Revision {
-		return fmt.Errorf("the changes end at revision %d, expected %d", rs.position.Revision, p.Revision)
+		return fmt.Errorf("the backed-up changes end at revision %d, expected %d", rs.position.Revision, p.Revision)
 	}
 	if rs.state != nil {
 		if err := rs.replay.Replace(leasesOf(rs.leases.live), rs.state.Tables); err != nil {
@@ -239,7 +239,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("cannot apply the changes: their checksum for revision %d does not match the restored data; the cluster was replaced or restored before these changes were recorded", from.Revision)
+		return fmt.Errorf("cannot apply the changes: they do not continue the backup (checksum mismatch at revision %d); "+
+			"they were recorded after the cluster had been replaced or restored", from.Revision)
 	}
 	if partial {
 		rs.position = Mark{Revision: upTo}

@@ -41,7 +41,7 @@ const (
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
 // support.
-var errUnknownManifest = errors.New("engine: unsupported edit in the manifest")
+var errUnknownManifest = errors.New("engine: unsupported edit in Pebble's MANIFEST file")
 
 // listing is the result of applying all edits of a manifest.
 type listing struct {

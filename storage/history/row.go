@@ -49,7 +49,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }
 
-var errBadRow = errors.New("history: a version is damaged")
+var errBadRow = errors.New("history: a stored version of a key is damaged")
 
 // splitRow decodes a 'v' row. The version shares the row's memory.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {

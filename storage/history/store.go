@@ -120,7 +120,7 @@ func newStore(cfg Config) *Store {
 		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
 		forgotten: map[string]time.Time{},
 		fuse: engine.NewFuse(func(err error) error {
-			cfg.Logger.Error("the history has failed; the member continues without it until it restarts", "error", err)
+			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)
 		}),
 	}

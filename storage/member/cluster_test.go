@@ -848,9 +848,9 @@ func TestJoinIsRefused(t *testing.T) {
 	_ = stranger.listener.Close()
 	first := c.nodes[0]
 	c.nodes = c.nodes[1:]
-	added.refused("names no other member to ask")
+	added.refused("requires other members in --initial-cluster")
 	c.nodes = []*node{{name: "x", url: "http://127.0.0.1:1"}, added}
-	added.refused("cannot reach the cluster to join")
+	added.refused("cannot join the cluster: cannot reach its members")
 	c.nodes = []*node{first, added}
 	c.open(added)
 

@@ -53,7 +53,7 @@ func (be *backend) forceNewCluster() error {
 		}
 		keep := tails[i].LastToKeep(tails)
 		if keep < tails[i].Last {
-			be.cfg.Logger.Warn("discarding the uncommitted entries of a raft group that has missed a leader change",
+			be.cfg.Logger.Warn("discarding a raft group's uncommitted entries, because they are from an outdated leader",
 				"group", r.name, "entries", tails[i].Last-keep)
 		}
 		if err := r.log.MakeSole(be.id.MemberID, others[i], keep); err != nil {

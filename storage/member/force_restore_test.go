@@ -137,7 +137,7 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 			require.Equal(t, "v", n.get(kept))
 			require.Equal(t, "v", n.get("/registry/pods/later"))
 			require.Empty(t, n.get(c.key))
-			require.Equal(t, 1, n.log.count("discarding the uncommitted entries of a raft group that has missed a leader change"))
+			require.Equal(t, 1, n.log.count("discarding a raft group's uncommitted entries, because they are from an outdated leader"))
 			require.Greater(t, n.put(c.key, "v"), reused)
 		})
 	}

@@ -125,7 +125,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		level = min(level, theirs)
 	}
 	if level <= fm.level() {
-		return fmt.Errorf("a member supports format levels only up to %d", level)
+		return fmt.Errorf("the highest format level that all members support is %d", level)
 	}
 	if err := fm.reconfig.begin(ctx); err != nil {
 		return err

@@ -124,7 +124,7 @@ func (h handler) Admit(from uint64) error {
 		return toRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.m.mayBeOfOldCluster(from) {
-		return toRemote(errors.New("member: the member that refused the connection has left its old cluster (--force-new-cluster)"))
+		return toRemote(errors.New("member: the other member was started with --force-new-cluster, and refuses its former peers"))
 	}
 	return nil
 }

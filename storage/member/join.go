@@ -86,11 +86,11 @@ const joinTimeout = 5 * time.Second
 func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinResponse, error) {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
-		return Identity{}, joinResponse{}, errors.New("--initial-cluster-state=existing, but --initial-cluster names no other member to ask")
+		return Identity{}, joinResponse{}, errors.New("--initial-cluster-state=existing requires other members in --initial-cluster")
 	}
 	answer, err := askFirst(ctx, cfg, others, currentMembers, self.PeerURLs)
 	if err != nil {
-		return Identity{}, joinResponse{}, fmt.Errorf("cannot reach the cluster to join: %w", err)
+		return Identity{}, joinResponse{}, fmt.Errorf("cannot join the cluster: cannot reach its members: %w", err)
 	}
 	// As in etcd, --initial-cluster must name exactly the cluster's members.
 	named := map[string]string{}
@@ -177,7 +177,7 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 		changed := ms.changed.wait()
 		answer, err := askFirst(ctx, ms.cfg, urls, knownMembers, nil)
 		if err != nil {
-			ms.cfg.Logger.Warn("cannot reach the cluster to join; retrying", "error", err)
+			ms.cfg.Logger.Warn("cannot reach the other members while joining the cluster; retrying", "error", err)
 		}
 		for _, i := range answer.Members {
 			if i.ID != ms.id.MemberID {

@@ -38,7 +38,7 @@ type logRows struct {
 
 // These errors explain why the raft logs cannot be moved from their database to files.
 var (
-	errNoRoomForFiles = errors.New("not enough disk space to copy the logs")
+	errNoRoomForFiles = errors.New("not enough disk space to copy the raft logs")
 	errMountPoint     = errors.New("cannot replace the directory that holds the raft log files")
 )
 

@@ -30,7 +30,7 @@ var (
 	// ErrTooManyLearners means that the cluster already has Config.MaxLearners learners.
 	ErrTooManyLearners = errors.New("member: too many learners")
 	// ErrNotEnoughStarted means that the started members would not form a quorum after the change.
-	ErrNotEnoughStarted = errors.New("member: too few members have started to form a quorum after this change")
+	ErrNotEnoughStarted = errors.New("member: this change would leave too few started members for a quorum")
 	// ErrUnhealthy means that a membership change could leave the cluster without a quorum: too few members have
 	// been connected for long enough.
 	ErrUnhealthy = errors.New("member: unhealthy cluster")

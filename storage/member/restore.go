@@ -105,7 +105,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	if _, isMember := dir.Identity(); isMember {
 		// Another process has filled the directory since it was found empty. Do not clean up.
-		return Restored{}, errors.Join(fmt.Errorf("data directory %s already holds a member", cfg.Dir), dir.Close())
+		return Restored{}, errors.Join(fmt.Errorf("data directory %s already contains a member's data", cfg.Dir), dir.Close())
 	}
 	defer func() {
 		err = errors.Join(err, dir.Close())

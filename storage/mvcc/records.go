@@ -41,7 +41,7 @@ func (s *Store) RecordsVersion(table string) (int64, error) {
 
 func recordsVersion(row []byte) (int64, error) {
 	if len(row) != 8 {
-		return 0, fmt.Errorf("mvcc: the stored version number of a table is malformed: %x", row)
+		return 0, fmt.Errorf("mvcc: the stored version number of an internal table is malformed: %x", row)
 	}
 	return int64(binary.BigEndian.Uint64(row)), nil
 }

@@ -218,7 +218,7 @@ func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 func (v *View) Members(fn func(id uint64, row []byte)) error {
 	return v.each(tableMember, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: malformed member row: %x", key)
+			return fmt.Errorf("mvcc: a cluster member's record has a malformed key: %x", key)
 		}
 		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
 		return nil

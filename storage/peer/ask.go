@@ -84,7 +84,7 @@ func orContext(ctx context.Context, err error) error {
 // answerAsk is the server side of Ask.
 func (t *Transport) answerAsk(ctx context.Context, b []byte) ([]byte, error) {
 	if len(b) == 0 {
-		return nil, fmt.Errorf("%w: the call is empty", ErrProtocol)
+		return nil, fmt.Errorf("%w: received an empty request", ErrProtocol)
 	}
 	select {
 	case t.asks <- struct{}{}:

@@ -206,7 +206,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = "expected a field that starts with etcd-prefix=, then core=1, then at least one more raft group"
+	const begin = `expected "etcd-prefix=PREFIX core=1", followed by at least one more raft group`
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},

@@ -63,7 +63,7 @@ func decode(text string) (*Table, error) {
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("expected a field that starts with %s, then %s, then at least one more raft group", prefixField, coreField)
+		return nil, fmt.Errorf("expected \"%sPREFIX %s\", followed by at least one more raft group", prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)

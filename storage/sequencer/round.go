@@ -369,7 +369,7 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-var errShortEffects = errors.New("the encoded data of a change to several raft groups is truncated")
+var errShortEffects = errors.New("cannot decode a change that spans several raft groups: the data is truncated")
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {
 	var effects []evaluate.GroupEffects

@@ -150,7 +150,7 @@ func (r *Replay) sort() error {
 		}
 		low, high := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
-			return fmt.Errorf("sim: the first call below began after the second was answered, but has a lower revision:\n%s\n%s",
+			return fmt.Errorf("sim: a call returned a lower revision than one that ended before it began (later call first):\n%s\n%s",
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {

@@ -21,7 +21,7 @@ func (r *runner) discover(ctx context.Context, cfg *options.CompletedConfig, log
 		return fmt.Errorf("--data-dir: %w", err)
 	}
 	if old {
-		logger.Info("skipping discovery: the data directory already holds a member", "data_dir", cfg.DataDir)
+		logger.Info("skipping discovery: the data directory already contains a member's data", "data_dir", cfg.DataDir)
 		return nil
 	}
 	found, err := discovery.Find(ctx, discovery.Config{

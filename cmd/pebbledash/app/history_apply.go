@@ -208,7 +208,7 @@ func notRestoredError(n int) error {
 	if n == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d of the objects cannot be put back; see the reasons above", n)
+	return fmt.Errorf("%d of the objects cannot be restored; see the reasons above", n)
 }
 
 // objectBar is a progress bar that counts objects.

@@ -29,7 +29,7 @@ func newHistory(environ []string) *cobra.Command {
 				return w.version(v)
 			})
 			if err == nil && !found {
-				return fmt.Errorf("there is no version of key %q", args[1])
+				return fmt.Errorf("key %q was not found at any stored revision", args[1])
 			}
 			return errors.Join(err, w.flush())
 		})

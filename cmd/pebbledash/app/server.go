@@ -264,7 +264,7 @@ func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *s
 		}
 		if cfg.NewCluster && !cfg.ForceNewCluster {
 			dir, _ := filepath.Abs(cfg.DataDir)
-			logger.Warn("the data directory holds no member: starting a new, empty store; if you expected data, stop and check --data-dir",
+			logger.Warn("found no member data: starting a new, empty store; if you expected data, stop and check --data-dir",
 				"data_dir", cmp.Or(dir, cfg.DataDir))
 		}
 	}

@@ -159,7 +159,7 @@ func TestRun(t *testing.T) {
 	require.Equal(t, "READY=1", r.notified(t))
 	require.Contains(t, r.log.String(), " INFO  "+readyLine+"\n")
 	require.Contains(t, r.log.String(), `WARN  configuration  warning="--max-wals has no effect: `)
-	require.Contains(t, r.log.String(), "WARN  the data directory holds no member: starting a new, empty store")
+	require.Contains(t, r.log.String(), "WARN  found no member data: starting a new, empty store")
 
 	address := r.server.env.ClientListeners[0].Addr().String()
 	conn, err := net.Dial("tcp", address)

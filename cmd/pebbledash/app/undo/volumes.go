@@ -52,7 +52,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 			}
 		}
 		if c.Existed && c.Was == nil {
-			v.err = errors.New("the history does not have the volume as it was at the target time")
+			v.err = errors.New("the volume's state at the target time is missing from the history")
 		}
 		all.byName[c.Name] = v
 	})
