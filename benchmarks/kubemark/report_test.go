@@ -192,7 +192,7 @@ func TestPlan(t *testing.T) {
 	require.InDelta(t, 2, p.rate, 0)
 	require.Equal(t, 15*time.Second, p.steady)
 	for arg, want := range map[string]string{
-		"-pods=201": "exceed the limit", "-members=2": "1 or 3", "-during=grow": "missing -bin etcdctl", "-during=no": "missing -bin etcdctl", "-store=both": "missing -bin pebbledash",
+		"-pods=201": "too many for -nodes", "-members=2": "1 or 3", "-during=grow": "missing -bin etcdctl", "-during=no": "missing -bin etcdctl", "-store=both": "missing -bin pebbledash",
 		"-rate=-1": "positive", "more": "unexpected argument",
 	} {
 		_, err := parse(append(bins, "-store=etcd", "-nodes=2", "-pods=20", arg))

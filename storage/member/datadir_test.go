@@ -300,7 +300,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`cannot parse the table "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
-		{"this member joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
+		{"a member that joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters = nil }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.ClusterID = "1" }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters[0].ID = "1" }},

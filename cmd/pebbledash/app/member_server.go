@@ -413,7 +413,7 @@ func (j *memberServer) checkInitialCorruption() error {
 	if err := corruptionError(c, j.member.Status().MemberID); err != nil {
 		return err
 	}
-	j.env.Logger.Info("compared this member's data with that of the other members", "revision", c.Revision,
+	j.env.Logger.Info("compared this member's data with the other members' data", "revision", c.Revision,
 		"members", len(c.Compared), "missing", len(c.Missing))
 	if err := j.member.ReleaseLeases(j.lifetime); j.lifetime.Err() == nil {
 		return err

@@ -150,7 +150,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 		p := start(t, nil, args...)
 		p.ready(t)
 		before, _, _ := strings.Cut(p.log.String(), "ready to serve client requests")
-		require.Contains(t, before, "compared with the other members")
+		require.Contains(t, before, "compared this member's data")
 
 		// Leases do not expire during the corruption check. Verify that they expire again after the check.
 		client := connect(t, nil, "http://"+at[0])

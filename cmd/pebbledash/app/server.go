@@ -282,7 +282,7 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 	}
 	if !cfg.NewCluster {
 		if len(initial.Members) == 1 {
-			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s holds no member, and --initial-cluster names only this member; add the existing members to --initial-cluster",
+			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s contains no member data, and --initial-cluster names only this member; add the existing members to --initial-cluster",
 				cfg.DataDir)
 		}
 		return nil

@@ -98,7 +98,7 @@ func TestReadyMeansServed(t *testing.T) {
 	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
 	log, err := os.ReadFile(m.ownLog)
 	require.NoError(t, err)
-	require.Regexp(t, "compared with the other members|initial corruption checking passed", string(log))
+	require.Regexp(t, "compared this member's data|initial corruption checking passed", string(log))
 	c.localRevision(m)
 	require.Equal(t, ok, m.probe(c.ctx, "/livez"))
 	require.Equal(t, ok, m.probe(c.ctx, "/health"))
