@@ -33,7 +33,7 @@ type plan struct {
 	peers  []peer
 	loads  []workload.Load
 	shapes []workload.Shape
-	// members is the number of members in each peer's cluster.
+	// members is the cluster size for each of the compared servers.
 	members int
 
 	turns           int
@@ -257,7 +257,8 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides returns each peer twice: with and without separate addresses (see peer.overrides).
+// withOverrides returns each peer twice: as given, and with a separate address for each of events, leases and pods (see
+// peer.overrides).
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {

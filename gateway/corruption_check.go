@@ -45,7 +45,8 @@ func (s *Server) tickEvery(d time.Duration) (when <-chan time.Time, stop func())
 	return ticker.C(), ticker.Stop
 }
 
-// compareMembers compares the members' data once. It returns false if the comparison has failed.
+// compareMembers compares the members' data once. It reports whether the comparison was completed, even if it found a
+// difference.
 func (s *Server) compareMembers(ctx context.Context) bool {
 	began := s.clock.Now()
 	c, err := s.store.Compare(ctx)

@@ -108,7 +108,7 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Grpc-Message", status.Convert(err).Message())
 		return
 	}
-	s.inner.ServeHTTP(w, r) // Not s.grpc: its GracefulStop cannot drain a ServeHTTP call.
+	s.inner.ServeHTTP(w, r) // Avoid s.grpc: its GracefulStop cannot drain a ServeHTTP call.
 }
 
 // ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name

@@ -189,7 +189,8 @@ const (
 	paddingPart = 16 << 10
 )
 
-// appendPadding appends n bytes of padding, which consists of extra Count fields.
+// appendPadding appends n bytes of padding in the form of extra Count fields. A protobuf decoder keeps only the last
+// Count.
 // REQUIRES: the caller appends the real Count field afterwards, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {

@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is the grace period, in election timeouts, for running streams that require a leader. Such a
-// stream is ended once this member has had no leader for that long. New calls are refused as soon as the leader is
-// lost. Streams get a grace period because they are costlier to restart.
+// leaderlessTimeouts is the grace period, in election timeouts, for open streams that require a leader. Such a stream
+// is ended once this member has had no leader for that long. New calls are refused as soon as the leader is lost.
+// Streams get a grace period because they are costlier to restart.
 const leaderlessTimeouts = 3
 
 // stream is the interceptor of streaming calls. It keeps the call's state on the heap, so that the goroutine stack of

@@ -166,8 +166,9 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
 // it sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// Two changes from the same top-level operation (the same owner) are not compared here. Either they were compared
-	// when that nested transaction was checked, or they are in different branches, of which only one runs.
+	// Two changes with the same owner (top-level operation) are not compared here. They come from one nested
+	// transaction. Either they were compared when that transaction was checked, or they are in different branches, of
+	// which only one runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 

@@ -166,7 +166,7 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 			case *pb.RequestOp_RequestDeleteRange:
 				bound += 128 + len(u.RequestDeleteRange.Key) + len(u.RequestDeleteRange.RangeEnd)
 			default:
-				// The bound does not cover nested transactions, so measure exactly.
+				// This size estimate does not cover nested transactions, so compute the exact size.
 				return checkSize(r, limit)
 			}
 		}

@@ -109,7 +109,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 	return nil, err
 }
 
-// receive reads requests from the stream and passes them to serve, until the call ends.
+// receive reads requests from the stream and passes them to ws.serve, until the call ends.
 func (ws *watchStream) receive() {
 	defer ws.wake()
 	defer func() {

@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // failed calls of the load, from the start of this step until the next step or the end
+	failed int // failed calls of the load, until the next step or the load's end
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.

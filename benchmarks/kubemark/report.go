@@ -347,7 +347,7 @@ func secondsText(v float64) string {
 	return fmt.Sprintf("%.3g s", v)
 }
 
-// millis formats a time in seconds as milliseconds.
+// millis formats v, which is in seconds, as a number of milliseconds.
 func millis(v float64) string {
 	if math.IsNaN(v) {
 		return "-"

@@ -220,7 +220,7 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // An operation during the load would restart members and reset the counters.
+	if t.plan.during == "" { // A -during operation would restart members and reset the counters.
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}

@@ -51,7 +51,7 @@ type rate struct {
 	perSecond float64
 }
 
-// rates returns the rates for a number of nodes.
+// rates returns the request rates of a cluster with the given number of nodes.
 func rates(nodes int) []rate {
 	each := func(observed float64) float64 {
 		return observed * float64(nodes) / observedNodes / observedSeconds

@@ -101,7 +101,7 @@ type Verdict struct {
 	// Measured is the value or the ratio that is compared with the goal's bound. It is NaN if the goal was not
 	// measured.
 	Measured stats.Summary
-	// File is the name of the result that Measured comes from.
+	// File names the result file from which Measured was computed.
 	File string
 }
 

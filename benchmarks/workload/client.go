@@ -19,7 +19,7 @@ import (
 const (
 	// readKeys is the number of keys that Prepare puts.
 	readKeys = 10_000
-	// putKeys is the number of keys that the put loads write.
+	// putKeys is the number of keys written by the put loads.
 	putKeys = 10_000
 	// txnKeys is the number of keys per client in the txn loads.
 	txnKeys = 16
@@ -87,7 +87,7 @@ func (c *client) setFolders(l Load, name string) {
 	}
 }
 
-// setKey sets c.key to key i. Consecutive keys alternate between the folders.
+// setKey sets c.key to key i. Consecutive values of i cycle through the key prefixes in c.keys.
 func (c *client) setKey(i int) {
 	c.key = c.keys[i%len(c.keys)]
 	var digits [20]byte

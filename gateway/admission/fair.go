@@ -54,7 +54,7 @@ type queue struct {
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64
-	// seats is the number of seats that those requests hold.
+	// seats is the number of seats held by this queue's running requests.
 	seats int64
 }
 

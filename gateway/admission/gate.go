@@ -111,13 +111,13 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is the hash that selects the request's queues. resource and client are shown on the debug page.
+	// flow is the hash that selects the request's queues. The fields resource and client are shown on the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. If the request is refused, enqueue returns the reason.
+// enqueue queues a request, and adds its size to waitingBytes. It returns the reason if the request is refused.
 // Otherwise it returns the constant admitted, even if the request is still waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)

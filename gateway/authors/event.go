@@ -190,9 +190,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// The event has no request body, so only the query can indicate a dry run. But kube-apiserver ignores the query
-	// if a delete request has a body, and the audit policy may have omitted that body from the event. Trust the
-	// query only if the event has a response body, which proves that the policy records bodies.
+	// kube-apiserver honors dryRun in the query only if the delete request has no body. The event has no request body,
+	// but the audit policy may have omitted it. So trust the query only if the event has a response body, which proves
+	// that the policy records bodies.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -119,9 +119,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
 	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup, but that backup would begin a new backup.Line. For "backup create" a new line is acceptable, so no
-	// error is fatal. A Follower must not begin a new line unless the cluster's history has diverged. c.onBegin is set
-	// only for a Follower.
+	// full backup, but that backup would begin a new backup.Line. "backup create" accepts a new line, so it falls back
+	// to a full backup after any error. A Follower, the only caller that sets c.onBegin, may begin a new line only if
+	// the cluster's history has diverged.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -171,7 +171,7 @@ func isOfSuspect(m *backup.Manifest) bool {
 // cluster's history has not diverged, chooseLine returns the previous backup's line. If the member cannot tell
 // whether the history has diverged, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the line's name deterministically, so that concurrent writers choose the same name.
+	// Derive the name of the backup.Line deterministically, so that concurrent writers choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {

@@ -220,12 +220,12 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. It directs all later segments to that backup's line.
+// onBackupBegin is called when a backup begins. It directs all later segments to the backup.Line of that backup.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start the segments at mark right away. If they waited for the backup to finish, mark's revision might be
-	// compacted in the meantime.
+	// Start the segments right away, at the backup's mark. If they waited for the backup to finish, the mark's revision
+	// might be compacted in the meantime.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -179,8 +179,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Make the new segment sort after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// Store an empty change set only once per idleInterval. A change set is empty if the mark and the tables' checksum
-	// are unchanged. Leases need no separate check: a change to a lease also changes the mark.
+	// Store an empty change set only once per idleInterval. A change set is empty if its backup.Mark (head.To) and its
+	// TablesSum are unchanged. Leases need no separate check: a change to a lease also changes the Mark.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}

@@ -52,7 +52,7 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// level, left and at describe the last warning. If no warning is active, level is Good.
+	// The fields below describe the last warning. If no warning is active, level is Good.
 	level Level
 	left  uint64
 	at    time.Time

@@ -205,8 +205,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. Such a request is allowed, but the browser does not
-	// let the other site's page read the response.
+	// An old browser may send neither Sec-Fetch-Site nor Origin. Such a request is allowed. If it does come from a page
+	// of another site, the browser does not let that page read the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 

@@ -148,7 +148,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	return nil, text, isSecret
 }
 
-// compare diffs a and b, and fills p.Lines with the differing lines and their context.
+// compare fills p.Lines with the lines that differ between a and b, and with their context.
 func (p *diffPage) compare(a, b []string) {
 	first := 0
 	for first < min(len(a), len(b)) && a[first] == b[first] {

@@ -45,7 +45,7 @@ func (c *console) rowOf(r *historyclient.Record) versionRow {
 	}
 }
 
-// isSecretKey reports whether a key belongs to the resource secrets.
+// isSecretKey reports whether a key belongs to the "secrets" resource.
 func (c *console) isSecretKey(key []byte) bool {
 	path, _ := c.Prefix.ResourceOf(key)
 	return string(path) == "secrets"

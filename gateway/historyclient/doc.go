@@ -1,5 +1,6 @@
-// Package historyclient parses moments, and describes the versions that the History service sends: their
-// changes, times and authors. The command "pebbledash history", the console and the operators' API use it.
+// Package historyclient describes the versions that the History service sends: their changes, times and authors. It
+// also parses moments, such as "10 minutes ago" or a revision. The command "pebbledash history", the console and the
+// operators' API use this package.
 //
-// A [Describer] is for one goroutine. There is no other state.
+// A [Describer] is not safe for concurrent use. The package has no other state.
 package historyclient

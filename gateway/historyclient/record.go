@@ -157,8 +157,8 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether key belongs to a lease or an event (route.EphemeralResources). By default, "history
-// changes" omits such keys. root is --etcd-prefix with a trailing slash.
+// IsHeartbeat reports whether key holds a Kubernetes lease or event (see route.EphemeralResources). By default,
+// "history changes" omits such keys. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.EphemeralResources(), resource)

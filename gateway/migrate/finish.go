@@ -121,8 +121,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Reading the users is slow if it has to download a snapshot. Do it before catching up with the source,
-	// because clients are waiting for the switch.
+	// Reading the users may require a slow snapshot download. So read them before catching up with the source, because
+	// clients are waiting for the switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -260,7 +260,8 @@ func Abort(ctx context.Context, to Endpoint) error {
 	return err
 }
 
-// firstAnswering connects to the first member that reports its status. Each member but the last gets memberTimeout.
+// firstAnswering connects to the first member that reports its status. It waits at most memberTimeout for each member
+// except the last.
 func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
 	for n := range len(e.URLs) - 1 {
 		bounded, cancel := context.WithTimeout(ctx, memberTimeout)

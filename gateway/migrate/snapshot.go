@@ -62,8 +62,8 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snap
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
 	last = max(last, compacted)
-	// The snapshot must be intact and ahead of the destination. The source must still have all changes that follow the
-	// snapshot.
+	// The snapshot is usable only if it is intact and ahead of the destination, and the source still has all changes
+	// that follow it.
 	if err != nil || last <= dstRevision || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
 		_ = file.Close()
 		return nil
@@ -112,7 +112,7 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 	return err
 }
 
-// readSnapshot downloads a snapshot of the source, passes it to read, and removes it.
+// readSnapshot downloads a snapshot of the source, passes it to the callback, and then deletes the file.
 func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.File) (T, error)) (result T, err error) {
 	unlock, err := m.lockWorkDir()
 	if err != nil {

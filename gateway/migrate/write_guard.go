@@ -17,7 +17,7 @@ import (
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
-	// force disables the detection, so that clients' writes do not cause an error.
+	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
 	// head is the source's revision at the last successful check. It is 0 before the first check.
 	head int64
@@ -52,7 +52,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is one of the keys that the last counted revision wrote.
+	// key is a key that was written in the last revision included in count.
 	key []byte
 }
 

@@ -114,8 +114,8 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField returns a map of the items in list, keyed by the value of the given field, and the keys in the list's order.
-// It returns false if an item lacks the field, or if two items have the same key.
+// byField returns a map of the items in list, keyed by the value of the given field. It also returns the keys in the
+// list's order. ok is false if an item lacks the field, or if two items have the same key.
 func byField(list []any, field string) (items map[string]any, order []string, ok bool) {
 	items = map[string]any{}
 	for _, item := range list {

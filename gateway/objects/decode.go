@@ -38,7 +38,7 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// By names the encryption provider, its version and the key, as in aescbc:v1:key1.
+	// By identifies the encryption provider, its version and the key, as in aescbc:v1:key1.
 	By string
 }
 
@@ -186,7 +186,7 @@ func fromTyped(typ reflect.Type, message []byte) (*unstructured.Unstructured, er
 }
 
 // dropNulls removes null values that merely stand for absent fields. In a custom resource it cleans only the metadata,
-// because null may be meaningful elsewhere.
+// because null may be meaningful in the other fields.
 func dropNulls(obj *unstructured.Unstructured) {
 	fields := obj.Object
 	if !scheme.Scheme.Recognizes(obj.GroupVersionKind()) {

@@ -81,7 +81,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return all
 	}
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
-		return nil // Binding a Pod records no manager, so do not guess one below.
+		return nil // Binding a Pod records no manager, so skip the guess below.
 	}
 	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
 	// changed fields instead: a manager that changes a field becomes its owner.
@@ -113,7 +113,7 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn reports whether any leaf field in owned differs between the two versions.
+// changedIn reports whether any leaf field of the given set differs between the two versions.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

@@ -25,8 +25,8 @@ var errRevoked = errors.New("the permission was revoked")
 
 type originalKey struct{}
 
-// withOriginalRequest keeps a copy of each request in its context, because authentication removes the
-// credentials from the headers.
+// withOriginalRequest stores a copy of each request in the request's context. gate.recheck needs the copy, because
+// authentication removes the credentials from the headers.
 func withOriginalRequest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()

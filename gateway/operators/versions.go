@@ -349,8 +349,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If h.Partly is set, the history does not cover this key, and h.Since says nothing about other resources.
-			// A query without a path lists other resources too, so do not report h.Since for the page.
+			// If h.Partly is set, the history does not cover rest.Key, so h.Since applies only to that key's resource.
+			// A query without a path spans several resources. In that case do not report h.Since for the whole page.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

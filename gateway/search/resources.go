@@ -32,7 +32,7 @@ type ObjectRef struct {
 	Path, Namespace, Name []byte
 }
 
-// ObjectRefOf parses key. The fields of the result alias key.
+// ObjectRefOf parses key. The result's fields share memory with key.
 func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 	folder := prefix.ResourcePath(key)
 	if folder == nil {

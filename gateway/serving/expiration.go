@@ -18,7 +18,7 @@ func (t *TLS) Expiration() (first time.Time, shown bool) {
 	return first, shown
 }
 
-// expirationOf returns the earliest expiry in one chain, or the zero time.
+// expirationOf returns the earliest expiry in pair's certificate chain, or the zero time.
 func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first time.Time) {
 	if pair == nil {
 		return first

@@ -54,7 +54,7 @@ type Call struct {
 	over     bool // the server will send nothing more
 	running  bool // a handler is running the call
 	expired  bool // the deadline has passed
-	// hasUploadTurn is set while the call is allowed to receive a large request. See the type uploads.
+	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
 	// uploadBytes is the announced length of a request that needs an upload turn.
 	uploadBytes int32
@@ -92,10 +92,11 @@ type Call struct {
 	heldBytes int32
 	// neededWindow is the amount of receive window that the request needs but has not been granted yet.
 	neededWindow int
-	// uploadElem is the call's element in the queue for upload turns, or nil.
+	// uploadElem is the call's element in uploads.waiting, the queue for upload turns. It is nil if the call is not in
+	// that queue.
 	uploadElem *list.Element
-	// drained is signaled when the queue shrinks or the call ends. It is nil for a unary call, unless the call uses
-	// SendLong.
+	// drained is signaled when the call's send queue shrinks or the call ends. It is nil for a unary call, unless the
+	// call uses SendLong.
 	drained *sync.Cond
 	// corked is set between Cork and Uncork. It may be read without the lock.
 	corked atomic.Bool
@@ -169,7 +170,8 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error, unless the call has to run again.
+// answer ends a unary call with a message or an error. If there is no room to buffer the message, answer may instead
+// drop it and leave the call open, so that the handler runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

@@ -51,8 +51,8 @@ type conn struct {
 	owedWindow int
 	// idleFrames counts the consecutive frames that made no progress.
 	idleFrames int
-	// freeResets is the number of RST_STREAM frames that the client may still send without penalty. Further resets
-	// count as idle frames. Each stream that the client opens adds one to freeResets.
+	// freeResets is the number of RST_STREAM frames that the client may still send without penalty. Further resets are
+	// counted in idleFrames. Each stream that the client opens adds one to freeResets.
 	freeResets int
 	// idleSince is the server tick at which the first frame counted in idleFrames arrived.
 	idleSince uint32
@@ -223,8 +223,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked removes the call's request from the connection's count of bytes in incomplete messages. It also
-// ends the call's turn to upload.
+// releaseLocked removes the call's request from the connection's count of bytes in incomplete messages. It also gives
+// up the call's upload turn (see the type uploads).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

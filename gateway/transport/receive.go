@@ -378,7 +378,7 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Add it only now, so that all SETTINGS frames read so far apply.
+	s.sendWindow += c.initialWindow // Add the window this late so that all SETTINGS read so far apply.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():

@@ -214,7 +214,8 @@ func (c *conn) flushSoon() {
 }
 
 // flush writes the pending output, unless another goroutine is already writing. It does not block if it can use the
-// socket directly. If a layer such as TLS wraps the socket, flush does small writes itself and may block on them.
+// socket directly. If a layer such as TLS wraps the socket, flush may block on a small write, but hands a large one to
+// a new goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.

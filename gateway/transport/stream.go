@@ -170,7 +170,7 @@ func (in *incoming) take(wait bool) error {
 	return nil
 }
 
-// consumedLocked counts n bytes as consumed. It reopens the window once a quarter of it is consumed.
+// consumedLocked counts n bytes as consumed. Once a quarter of the window is consumed, it reopens the window.
 func (in *incoming) consumedLocked(n int) {
 	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
 		in.window += in.owedWindow

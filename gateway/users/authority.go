@@ -48,7 +48,7 @@ type Authority struct {
 	state atomic.Pointer[auth.State]
 	// invalidations counts the calls of Invalidate.
 	invalidations atomic.Uint64
-	// mu is held while the table is read. It is taken before the store's locks.
+	// mu is held while auth.Table is read from the store. It is taken before the store's locks.
 	mu sync.Mutex
 }
 

@@ -104,8 +104,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked ends every watched span that overlaps the keys deleted by b. The watchers of such a span need
-// the events of b, but the hub has not loaded those events yet.
+// endBulkLocked ends every watched span that overlaps the keys deleted by b. The hub has not loaded b's events yet, so
+// the watchers of such a span must catch up by themselves.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {

@@ -166,7 +166,7 @@ type Hub struct {
 	// appended is the last revision before Hub.pos. All events up to that revision have been appended to the spans.
 	appended int64
 	index    index
-	// passing is set while a pass has changed the spans but has not yet woken all streams.
+	// passing is set while the hub has changed the spans but has not yet woken all of the affected streams.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -458,7 +458,7 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams is the second half of a pass. It wakes the streams, and then raises h.fanned.
+// wakeStreams is the second half of Hub.pass. It wakes the streams, and then advances h.fanned.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -481,8 +481,9 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the minimum number of watchers that a pass must wake for the OnFanOut callbacks to run. The callbacks
-// let streams combine their responses into fewer socket writes. With fewer watchers, that is not worth its cost.
+// minFanOut is the threshold for the OnFanOut callbacks: they run only if a pass wakes at least this many watchers. The
+// callbacks let streams combine their responses into fewer socket writes. With fewer watchers, combining is not worth
+// its cost.
 const minFanOut = 8
 
 // announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes

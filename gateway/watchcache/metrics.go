@@ -145,7 +145,8 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	return all[:min(len(all), maxReported)]
 }
 
-// lag returns how many published revisions the hub's goroutine has not processed yet, or 0 if there are no watchers.
+// lag returns the number of published revisions that the hub's goroutine has not processed yet, or 0 if there are no
+// watchers.
 func (h *Hub) lag() int64 {
 	if h.watchers.Load() == 0 {
 		return 0

@@ -174,8 +174,9 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// undoLocked returns the events after revision, in order, and the version that each event replaced. ok is
-// false if some of them are no longer cached. REQUIRES: applyEventsLocked has succeeded.
+// undoLocked returns the events after revision, in order, and the version that each event replaced. ok is false if any
+// of these events or versions is no longer cached, or if there are more than maxUndo events. REQUIRES:
+// applyEventsLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.history.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {

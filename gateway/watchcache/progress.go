@@ -100,8 +100,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	}
 	if !s.allBegun(reached) {
 		// The revision that the watchers have reached cannot be reported. Either the stream has no watchers, or a
-		// watcher was added after the request and starts above that revision. Continue with the newest request, if one
-		// is pending.
+		// watcher was added after the request and starts above that revision. If a later progress request is pending,
+		// try to answer that one.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

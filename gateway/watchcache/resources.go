@@ -131,8 +131,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 		return nil
 	}
 	// If getOrCreate returns nil, the publisher skips the event. That is safe only if the resource does not exist and
-	// cannot be created. Otherwise its history would seem complete but lack the event. So use the same version of the
-	// map for the lookup and for the maxResources check, and repeat both under the lock.
+	// cannot be created. Otherwise its history would seem complete but lack the event. Another goroutine may create the
+	// resource at any time, so the lookup and the maxResources check must use the same version of the map. Both are
+	// repeated under the lock.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -339,8 +340,8 @@ func (rs *resources) recordListMiss(r *resource) {
 	})
 }
 
-// startLoad runs load on a new goroutine. It returns false instead if the hub is already closed. Closing the hub
-// cancels load's context.
+// startLoad calls the given function on a new goroutine, with a context that is cancelled when the hub closes. If the
+// hub is already closed, startLoad does nothing and returns false.
 func (rs *resources) startLoad(load func(context.Context)) bool {
 	rs.startMu.Lock()
 	defer rs.startMu.Unlock()

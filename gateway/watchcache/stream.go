@@ -150,7 +150,7 @@ type Stream struct {
 
 	// events is the buffer that holds the Events of the last Delivery.
 	events []*Event
-	// bytes is the approximate size of those events.
+	// bytes is the approximate size of the events in Stream.events.
 	bytes int
 	// pendingEvents is the number of events in the last Delivery. The metric Hub.pending includes these events until
 	// Stream.finishDelivery counts them as sent.
@@ -180,8 +180,7 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether Next has another watcher to serve in its current cycle. If that next watcher is still
-// catching up, InCycle returns false.
+// InCycle reports whether Next has another watcher to serve in its current cycle, and that watcher has caught up.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.

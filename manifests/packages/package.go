@@ -177,8 +177,8 @@ func (r *release) units() (template, unit []byte, err error) {
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")
 	unit = replace(unit, "Pebbledash, member %i", summary)
 	unit = replace(unit, "/etc/pebbledash/%i.env", "/etc/pebbledash/pebbledash.env")
-	// Add the data directory to StateDirectory too. If root has restored the data directory, systemd then corrects its
-	// owner.
+	// Add the data directory to StateDirectory too, so that systemd corrects the directory's owner after a restore that
+	// was run as root.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
 		err = errors.New("pebbledash@.service has %i where it is not expected")

@@ -43,7 +43,7 @@ type Limiter struct {
 // host counts the connections of one address.
 type host struct{ open, pending int }
 
-// Slot is the place of an admitted connection within the limits.
+// Slot represents an admitted connection. It counts against the limits until it is released.
 type Slot struct {
 	limiter *Limiter
 	conn    net.Conn

@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// Wrapper is embedded by types that wrap a connection. It forwards the optional methods that an embedded net.Conn
-// would hide. They return errors.ErrUnsupported if the connection lacks them.
+// Wrapper is embedded by types that wrap a connection. It forwards the optional methods that an embedded net.Conn would
+// hide. Each method returns errors.ErrUnsupported if the connection lacks it.
 type Wrapper struct{ net.Conn }
 
 // SyscallConn implements syscall.Conn.

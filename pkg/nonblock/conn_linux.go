@@ -34,7 +34,7 @@ type conn struct {
 // direction holds the state of a read or a write, so that a call allocates nothing.
 type direction struct {
 	op string
-	// wait calls try whenever the socket is ready, until try returns true.
+	// wait runs its callback each time the socket is ready, until the callback returns true.
 	wait func(try func(fd uintptr) bool) error
 	try  func(fd uintptr) bool
 

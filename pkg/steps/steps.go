@@ -7,7 +7,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// Each calls run for the command of a step, and then for each command in its input, one per line.
+// Each calls run for the datadriven test case d. It then parses each line of d.Input as a further command, and calls
+// run for that command.
 func Each(t *testing.T, d *datadriven.TestData, run func(*testing.T, *datadriven.TestData)) {
 	t.Helper()
 	run(t, d)

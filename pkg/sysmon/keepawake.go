@@ -64,7 +64,7 @@ func CPUTime() time.Duration {
 // during the call.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
-	// Yield between system calls. Otherwise the monitor would see that one goroutine has run for 10 ms, and would
-	// take the P back.
+	// Yield between system calls. Otherwise the runtime's monitor thread would see that this goroutine has run for 10
+	// ms, and would take away its P.
 	runtime.Gosched()
 }

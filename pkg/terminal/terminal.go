@@ -19,8 +19,8 @@ func EscapeLine(s string) string {
 	return s
 }
 
-// EscapeText escapes invalid UTF-8 and all control characters except newline and tab, in Go's notation. If s is the
-// output of a JSON or YAML encoder, the escaping does not change its meaning.
+// EscapeText replaces invalid UTF-8 and control characters with Go escape sequences. It keeps newlines and tabs. If s
+// is the output of a JSON or YAML encoder, the escaped text has the same meaning as s.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
@@ -62,7 +62,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Raw returns the destination of w if w is a [Writer]. Otherwise it returns w.
+// Raw returns the underlying writer if w is a [Writer]. Otherwise it returns w.
 func Raw(w io.Writer) io.Writer {
 	if escaping, ok := w.(*Writer); ok {
 		return escaping.To

@@ -65,7 +65,7 @@ func (l *Log) trim(ctx context.Context) error {
 // deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes each
 // request that ended before its key's history begins (Config.Horizon).
 //
-// The result is also a Unix time in minutes. No remaining request ended before that minute.
+// It returns a lower bound on the end times of the remaining requests, also as a Unix time in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {

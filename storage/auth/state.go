@@ -70,7 +70,7 @@ type Role struct {
 	Permissions []Permission `json:"permissions,omitempty"`
 }
 
-// State holds the users, roles and permissions at one version of the table.
+// State holds the users, roles and permissions at one version of the auth table (see Table).
 type State struct {
 	version  int64
 	enabled  bool

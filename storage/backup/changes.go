@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A change set leads from one revision to a later one. A member writes it, and the repository stores
-// it compressed, as an increment or a segment. It is a sequence of records:
+// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. A member writes it, and
+// the repository stores it compressed, as an increment or a segment. It is a sequence of records:
 //
 //	kind (1 byte) | length (uvarint) | payload
 //
@@ -28,9 +28,9 @@ import (
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// A delta is the difference from the main revision of the previous 'k' or 'v' record.
-// Records appear in the order in which their kinds are listed above. This layout is part of the file format
-// and of the protocol, and should not be changed.
+// A delta is the difference from the main revision of the previous 'k' or 'v' record. Records appear in the order in
+// which their kinds are listed above. This layout is part of the file format and of the protocol, and should not be
+// changed.
 const (
 	kindHead    = 'h'
 	kindLease   = 'l'

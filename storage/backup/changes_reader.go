@@ -53,7 +53,7 @@ func readHead(in io.Reader) *ChangesReader {
 	return r
 }
 
-// NewChangesReader reads the head, the state and the moments of a change set.
+// NewChangesReader begins to read a change set. It fills in the reader's Head, State and Moments.
 func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	r := readHead(in)
 	for r.advance(); r.err == nil; r.advance() {

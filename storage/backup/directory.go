@@ -62,7 +62,7 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
 			if dir == backupsName {
-				err = fn(name, 0) // List the manifest in case Stat is wrong, or Prune deletes its files.
+				err = fn(name, 0) // List the manifest, or a wrong Stat would let Prune delete its files.
 			}
 		case statErr != nil:
 			err = statErr

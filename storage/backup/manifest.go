@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds increments and generations. It has a new number so that older releases refuse it. They
-	// would otherwise prune the files whose names they do not recognize.
+	// extendedFormat adds Manifest.Increments and File.Generation. It has a new number so that older releases refuse
+	// it. They would otherwise prune the files whose names they do not recognize.
 	extendedFormat = 2
 )
 

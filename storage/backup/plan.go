@@ -96,8 +96,9 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the newest point in lines. Normally that is the end of the line that has the newest backup.
-// If another line reaches a later state of the same cluster, newestEnd returns the end of that line instead.
+// newestEnd returns the newest point in the given backup lines. Normally that is the end of the Line that has the
+// newest backup. If another Line reaches a later state of the same cluster, newestEnd returns the end of that Line
+// instead.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -107,12 +108,12 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 	return newest
 }
 
-// lineEnd is the newest point of a line.
+// lineEnd is the newest point of a Line.
 type lineEnd struct {
 	Point
-	// plan leads to the line's newest restorable point.
+	// plan leads to the newest restorable point of the Line.
 	plan *Plan
-	// hole holds the missing revisions that keep lineEnd.plan from reaching lineEnd.Point. It is nil if none are
+	// hole describes the missing revisions between the last restorable point and lineEnd.Point. It is nil if none are
 	// missing.
 	hole *Hole
 }
@@ -128,7 +129,7 @@ func (l *Line) end() lineEnd {
 }
 
 // isBehind reports whether e is an older state of the same cluster as other.
-// REQUIRES: in Catalog.Lines, the line of other comes before the line of e.
+// REQUIRES: e's line comes after other's line in Catalog.Lines.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove that e is older, because a restore also lowers a cluster's revision. So
 	// compare the times too. The exception is an unconfirmed backup without later segments: its data may be older than
@@ -138,8 +139,8 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan that restores the state as of at.Revision. If at.Revision is 0, At uses at.Time instead, accurate
-// to about a second. lineName may be empty if only one Line covers that moment.
+// At returns the plan that restores the state as of at.Revision, or as of at.Time if the revision is 0. A restore by
+// time is accurate to about a second. lineName may be empty if only one Line covers the requested moment.
 func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -271,7 +272,7 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	return p
 }
 
-// notCovered returns the error for a moment that cannot be restored. The error names the nearest moments that can.
+// notCovered returns the error for a moment that cannot be restored. The error names the nearest restorable moments.
 func notCovered(lines []*Line, at Point) error {
 	compare := func(a, b Point) int {
 		if at.Revision != 0 {

@@ -50,7 +50,7 @@ type Repository struct {
 	store Store
 	key   *Key
 	clock clock.Clock
-	// encoders and decoders pool zstd's encoders and decoders, which allocate megabytes each.
+	// encoders and decoders hold idle zstd encoders and decoders for reuse, because each one allocates megabytes.
 	encoders, decoders sync.Pool
 }
 

@@ -37,7 +37,8 @@ func newLeaseSet(initial []mvcc.Lease) *leaseSet {
 	return s
 }
 
-// apply applies the lease changes of a complete change set. If allLeases is true, they replace all live leases.
+// apply applies the lease changes of a complete change set. If allLeases is true, the leases in changes replace all
+// live leases.
 func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	if allLeases {
 		maps.Copy(s.fallback, s.live)

@@ -62,8 +62,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep every backup that is less than rule.Within older than the newest backup. Also keep the last backup
-		// before that period, because a restore to the start of the period needs it.
+		// Keep every backup from the period of length rule.Within that ends at the newest backup. Also keep the last
+		// backup before that period, because a restore to the start of the period needs it.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}

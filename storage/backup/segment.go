@@ -43,7 +43,7 @@ func parseSegment(name string, size int64) (s Segment, ok bool) {
 // lineLength is the number of hexadecimal digits in the name of a line.
 const lineLength = 12
 
-// LineName derives the name of a line from a seed.
+// LineName derives the name of a line from a seed. A line is one unbroken history of a cluster.
 func LineName(seed string) string {
 	sum := sha256.Sum256([]byte(seed))
 	return hex.EncodeToString(sum[:lineLength/2])

@@ -42,9 +42,9 @@ type Config struct {
 	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
 	// the state's compacted revision is used.
 	//
-	// NB: a compaction takes effect some time after core has applied it. Compacted must already return its revision
-	// during that time. Otherwise evaluation could log a second compaction at a lower revision, and no replica could
-	// apply that entry.
+	// NB: a compaction takes effect some time after core has applied it. Compacted must return the compaction's
+	// revision even before the compaction takes effect. Otherwise evaluation could log a second compaction at a lower
+	// revision, and no replica could apply that entry.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -224,8 +224,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It has nothing to do, because mayRevoke refuses to revoke a lease that another
-// group has joined.
+// revoked implements scope. It has nothing to do, because mayRevoke refuses any lease that might have keys outside the
+// core group.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements scope.

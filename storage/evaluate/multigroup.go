@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease to the groups that have joined it. It holds only the leases whose groups this batch has
-	// changed, and takes precedence over Leases.Groups.
+	// joined maps a lease to the groups that have joined it. It has an entry only if this batch has changed the lease's
+	// set of groups. An entry takes precedence over Leases.Groups.
 	joined map[int64][]mvcc.GroupID
 }
 

@@ -17,8 +17,8 @@ type Router interface {
 //   - for a Mirror, all groups.
 //   - for any other request, core.
 //
-// A put also needs core if its group has not joined the put's lease yet. Needs does not detect this case; evaluation
-// returns ErrMultiGroup.
+// A group must join a lease before it attaches keys to that lease. So a put with a lease also needs core if the put's
+// group has not joined yet. Needs does not detect this case; evaluation returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

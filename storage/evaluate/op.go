@@ -119,8 +119,8 @@ type LeaseRevoke struct{ ID int64 }
 // full TTL again.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 
-// Records atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name
-// must not contain 0x00.
+// Records is an Op that atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name must not
+// contain 0x00.
 type Records struct {
 	Table string
 	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has

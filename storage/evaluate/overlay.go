@@ -30,7 +30,7 @@ type overlay struct {
 	keysByLease map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
-	// records holds the new version of each table of records that an entry in flight changes.
+	// records holds the new version of each table of records that has a change in flight.
 	records map[string]recordsInFlight
 	// bulk holds the BulkDeletes in flight. They hide matching older versions, both in the store and in overlay.keys.
 	bulk []bulkInFlight

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A source is a state that a Range reads.
+// A source is the view of the keys that a Range reads from.
 type source interface {
 	get(key []byte) (*mvccpb.KeyValue, error)
 	scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)

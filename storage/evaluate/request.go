@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// request is a request under evaluation. It collects its changes until request.commit adds them to the entry and the
-// overlay.
+// request is a request under evaluation. It collects its changes until request.commit adds them to the next raft entry
+// and to the overlay of changes in flight.
 type request struct {
 	s   *stage
 	ctx context.Context
@@ -217,7 +217,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // Skip for a single change: append is cheaper, as it zeroes no memory.
+			s.scope.grow(r.size) // For a single change, append is cheaper: it zeroes no memory.
 		}
 	}
 	for i := range r.changes {

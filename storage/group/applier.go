@@ -100,7 +100,7 @@ func (a *applier) applyQueued(spare []task) (work []task, closed bool) {
 	return work, closed
 }
 
-// maxInlineBytes is the size of the largest entry that the loop applies itself.
+// maxInlineBytes is the size of the largest entry that may be applied on the goroutine of the group's loop.
 const maxInlineBytes = 256 << 10
 
 // applyNow tries to apply a raft message on the loop's goroutine, and reports whether it did. It declines if earlier

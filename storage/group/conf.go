@@ -217,8 +217,9 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search
-	// below sees only written entries, so return false while writes are pending. The candidate will ask again.
+	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search for
+	// such a change sees only written entries, so return false while writes are pending. The remaining voter will ask
+	// for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

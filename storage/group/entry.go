@@ -172,7 +172,7 @@ type entry struct {
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte
-	// others holds the effects on the other groups, if the entry is a decision.
+	// others holds the effects on the other groups if kind is KindDecision.
 	others []byte
 }
 

@@ -39,7 +39,8 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// Tail describes the end of a replica's log. Its epochs and IDs cover the state and all entries, committed or not.
+// Tail describes the end of a replica's log. Fenced, Begun and Completed are computed from the applied state and all
+// later entries, committed or not.
 type Tail struct {
 	// Committed is the index up to which the entries are known to be committed.
 	Committed uint64
@@ -49,7 +50,7 @@ type Tail struct {
 	Fenced uint64
 	// Begun is the newest epoch that has an entry other than its fence, or 0 if none is known.
 	Begun uint64
-	// Completed is the greatest ID of a completion.
+	// Completed is the ID of the newest multi-group decision that has a completion entry.
 	Completed uint64
 }
 
@@ -86,8 +87,8 @@ func (l *Log) Tail(store *mvcc.Store) (Tail, error) {
 // groups.
 //
 // Entries that are not known to be committed are usually kept, because they may have been acknowledged. They are
-// discarded only if a newer epoch has begun, and this replica has missed its fence. That epoch may have reused their
-// revisions in other groups.
+// discarded only if a newer epoch has begun, and this replica has missed that epoch's fence. That epoch may have reused
+// their revisions in other groups.
 func (t Tail) LastToKeep(all []Tail) uint64 {
 	if slices.ContainsFunc(all, func(other Tail) bool { return other.Begun > t.Fenced }) {
 		return t.Committed

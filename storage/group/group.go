@@ -382,8 +382,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise dropAbandoned would wait for the queue's
-	// length to double, which cannot happen once the queue is more than half full.
+	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it scans only when the queue has doubled in
+	// length since the last scan, and a queue that is more than half full cannot double.
 	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0

@@ -39,7 +39,7 @@ type appliedNote struct {
 	// evaluated counts the local entries that came from the evaluator. An entry that was cut into pieces counts
 	// once, when its last piece is applied.
 	evaluated int
-	// calls holds the callbacks of the local entries.
+	// calls holds the callbacks of the entries that this member had in flight.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64

@@ -420,8 +420,8 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// Add the remaining entries from the in-memory tail. They may have been evicted during the disk read. In that
-		// case the result lacks them, and raft requests them again.
+		// Add the remaining entries from the in-memory tail. If these entries were evicted during the disk read, the
+		// result is short, and raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil

@@ -46,8 +46,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The store holds a snapshot, and a replica bootstraps its log before it receives one (see BeginEmpty). So if the
-	// log is not bootstrapped here, the original log has been lost, together with the replica's vote.
+	// The store holds a snapshot. A replica always bootstraps its log before it receives a snapshot (see BeginEmpty).
+	// So if the log is not bootstrapped here, the original log has been lost, together with the replica's vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}

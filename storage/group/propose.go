@@ -130,8 +130,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex proposes an empty entry in order to spread the commit index. When a member logs this entry, it also
-// stores a commit index that covers everything that this replica had applied before the call.
+// SpreadCommitIndex proposes an empty entry in order to spread the commit index. When a member appends this entry to
+// its log, it also stores a commit index. That index is at least this replica's applied index at the time of the call.
 //
 // The loop calls onApplied when the entry is applied, unless the epoch ends first. SpreadCommitIndex does nothing if
 // Begin has not been called.

@@ -89,8 +89,8 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
 // crash in between leaves the state ahead of the log (log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// The snapshot's rows may lack versions below their floor revision. So the observer must start to refuse
-	// reads below the floor before the rows become visible.
+	// The snapshot may lack compacted versions below the revision that Rows.Floor returns. So the observer must start
+	// to refuse reads below that revision before the snapshot's rows become visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -218,7 +218,7 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader sends an unreachable member only one message at a time.
 		if g.rn.BasicStatus().LeadTransferee == member {
-			g.rn.TransferLeader(g.cfg.Replica) // Abort the transfer, because raft drops proposals during it.
+			g.rn.TransferLeader(g.cfg.Replica) // Transfer to self to abort: raft drops proposals during a transfer.
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
 			return

@@ -16,7 +16,8 @@ import (
 // Deleting a whole slot is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is
 // cut instead: only the versions that were replaced up to some revision are deleted.
 
-// isLarge reports whether a slot of n bytes takes too much of the size limit to be deleted whole.
+// isLarge reports whether a slot of n bytes is so large, relative to the size limit, that it should be cut rather than
+// deleted whole.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
 // cutTarget returns the size that should remain after a cut. The target is well below limit, so that cuts are
@@ -324,7 +325,7 @@ type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total counts the bytes of all versions, including those that are in no bucket.
 	total int64
-	// maxRev is the greatest revision that is known to have replaced one of the versions.
+	// maxRev is the greatest revision that has been added to the histogram.
 	maxRev int64
 	shift  int
 }

@@ -77,9 +77,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has had no write since revision times were first recorded. This can happen after a restore. Put
-			// its versions into the current slot. They may belong to an earlier slot, but ReadSince still finds them,
-			// because it reads all slots from its start time on.
+			// The group has had no write since the recording of revision times began. This can happen after a restore.
+			// Put the group's versions into the current slot. They may belong to an earlier slot, but ReadSince still
+			// finds them, because it also reads all later slots.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -104,7 +104,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// After a crash, a scrub offers versions that the history already has. Skip them.
+	// After a crash, Scrub may pass in versions that the history already has. Skip them.
 	return k.err == nil && k.a.classes.keeps(k.a.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 

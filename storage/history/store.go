@@ -68,7 +68,8 @@ type Store struct {
 
 	fuse *engine.Fuse
 
-	// stores are the groups' MVCC stores, which hold the times of revisions and the newer versions.
+	// stores are the groups' MVCC stores. They hold the times of revisions, and the versions that have not yet moved to
+	// the history.
 	stores []*mvcc.Store
 	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool

@@ -11,11 +11,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds a time for one class. Versions of that class from before this time may be missing. The time is 0 if
-// no version is missing. While the history is turned off for the class, the time is [Latest], which is after all real
-// times.
+// A 'd' row holds a time for one class: a set of keys that share the same limits. Versions of that class from before
+// this time may be missing. The time is 0 if no version is missing. While the history is turned off for the class, the
+// time is [Latest], which is after all real times.
 //
-// If the operator removes a resource's own limits, the resource's row stays, because the limits may be set again.
+// A resource with its own limits is a class by itself. If the operator removes those limits, the row stays, because the
+// limits may be set again.
 
 // retentionMargin is how long a slot is kept past its retention. It allows for clock skew between sequencers, and for
 // the one-second precision of revision times.
@@ -172,8 +173,8 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances firstKept[class] until the class fits in maxBytes. It may be enough to delete a part of one
-// slot. In that case shorten returns a cut that describes this part.
+// shorten advances firstKept[class] until the class fits in maxBytes. If only a part of a slot must be deleted, shorten
+// returns a cut that describes that part.
 func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {

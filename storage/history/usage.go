@@ -15,7 +15,7 @@ import (
 type Usage struct {
 	// Versions counts the versions, including tombstones.
 	Versions int64
-	// Bytes is the size of their keys and values before compression.
+	// Bytes is the size of the versions' keys and values before compression.
 	Bytes int64
 }
 

@@ -35,7 +35,7 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS engine.FS
-	// HistoryBytes bounds the values that Dir.History holds at once. It defaults to 128 MiB.
+	// HistoryBytes limits the total size of the values that Dir.History holds at once. It defaults to 128 MiB.
 	HistoryBytes int
 }
 

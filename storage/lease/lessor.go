@@ -80,7 +80,7 @@ type Lessor struct {
 	base    time.Time // all times are durations since base
 	cfg     Config
 	metrics metrics
-	// wake notifies Wait of an earlier deadline. It has a buffer of one.
+	// wake interrupts Wait when work becomes due before Wait's timer would fire. It has a buffer of one.
 	wake chan struct{}
 
 	// mu guards the fields below and every lease. Only the clock's lock may be taken while it is
@@ -227,7 +227,7 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Call promoteLocked only when resuming, because it makes expired leases renewable again. When a pause begins, a
+	// promoteLocked makes expired leases renewable again, so call it only when a pause ends. When a pause begins, a
 	// revocation may be in flight. That revocation will still be applied, so its lease must not be renewed.
 	if le.primary && !on {
 		le.promoteLocked(extension)

@@ -51,8 +51,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
 		// The lease is now renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
-		// Renew's caller may have to clear the stored remaining time with a checkpoint of 0, and the older checkpoint
-		// must not overwrite that one.
+		// Renew's caller may have to clear the stored remaining time with a new checkpoint of 0, and the older
+		// checkpoint must not overwrite the new one.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -159,7 +159,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// The lease's time is up, so it needs no checkpoint. If a late renewal comes, renew schedules one.
+			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
+			// next checkpoint.
 		case left >= l.effectiveTTL():
 			// The lease has been renewed, so skip the checkpoint. Even without it, a new primary would give the lease
 			// no more time than it has left now.

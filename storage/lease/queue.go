@@ -23,7 +23,7 @@ func (q *queue) less(a, b *lease) bool {
 	return a.id < b.id
 }
 
-// first returns the lease that is due first, and its due time. For an empty queue it returns nil and forever.
+// first returns the lease that is due first, and its due time. If the queue is empty, it returns (nil, forever).
 func (q *queue) first() (*lease, time.Duration) {
 	if len(q.items) == 0 {
 		return nil, forever

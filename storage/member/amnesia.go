@@ -74,8 +74,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// The two members have different routes, and either one may have the wrong flags. Keep asking until one of
-		// them has formed a cluster.
+		// The two members route keys to groups differently, and either one may have the wrong flags. Keep asking until
+		// one of them has formed a cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
 		}
@@ -83,8 +83,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// If the answer lists a member that has served clients, this one confirmation is enough. Otherwise the other
-		// member may have lost its own data. In that case, wait until the confirming members and this member together
+		// If the answer lists a member that has served clients, this one confirmation is enough. If it lists none, the
+		// answering member may have lost its own data, so wait until the confirming members and this member together
 		// form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)

@@ -13,7 +13,7 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// If the state is smaller than 1/smallShare of the block cache, withCopy scans the live state. Making a copy
+	// If the state is smaller than 1/smallShare of the block cache, withCopy uses the state directly. Making a copy
 	// would take longer than the scan.
 	smallShare = 16
 )

@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // The task may be stuck in the handover and never reach m.stop.
+		m.stop() // Stop here too, in case the task above is stuck in the handover.
 	})
 	return err
 }

@@ -91,8 +91,8 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares this member's data at revision rev with the data of the other members. The first
-// members that answer are enough if they form an agreeing majority.
+// compareSelfAt compares this member's data at revision rev with the data of the other members. It stops waiting for
+// answers once a majority of the members agree.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {

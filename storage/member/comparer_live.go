@@ -52,7 +52,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		return c, nil
 	}
 	agreeing := c.Compared
-	if c.IsTie() { // To break the tie, compare the live keys of the tied members too, not only of the members in ids.
+	if c.IsTie() { // To break the tie, also compare the tied members' live keys.
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}

@@ -55,7 +55,7 @@ type Config struct {
 	PeerLocalAddr netip.Addr
 	// SpreadLeaders distributes the leadership of the groups over the members.
 	SpreadLeaders bool
-	// LaxReconfig skips the checks that a membership change keeps the quorum.
+	// LaxReconfig allows a membership change without checking that the cluster will still have a quorum.
 	LaxReconfig bool
 	// MaxLearners bounds the number of learners.
 	MaxLearners int

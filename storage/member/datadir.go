@@ -294,7 +294,7 @@ func (d *DataDir) Close() error {
 
 func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 
-// check compares the fields that are set in want with the directory's identity.
+// check returns an error if the directory's identity differs from want. Unset fields of want are ignored.
 func (d *DataDir) check(want Identity) error {
 	have := d.version.identity
 	mismatch := func(what, have, want string) error {
@@ -470,8 +470,8 @@ func (d *DataDir) makeDir() error {
 }
 
 // cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir ignores
-// such an error for a parent in which it has created nothing. It assumes that no earlier process could create an entry
-// there either, so there is nothing to sync.
+// such an error for a parent directory that it has not changed. An earlier process presumably could not change that
+// directory either, so there is nothing to sync.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

@@ -80,8 +80,8 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 }
 
 // checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member in a state from which it
-// must not serve. In such a state, either the member has only part of a change, or its compacted revision is above its
-// current revision.
+// must not serve. In such a state, either the member has only part of a multi-group change, or its compacted revision
+// is above its current revision.
 //
 // The check runs when an epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs are
 // applied.

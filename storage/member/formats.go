@@ -17,11 +17,11 @@ import (
 // A record in the core group holds the format level (group.Formats) that members may write. The sequencer raises the
 // level in three steps, so that an older binary never encounters a newer format:
 //
-//  1. Every member, including learners, reports the level that it reads. If a member is unreachable, or does
-//     not implement the method, the level is not raised.
-//  2. Every member binds its data directory to the new level. From then on older binaries refuse the
+//  1. Every member, including learners, reports the newest level that it can read. If a member is
+//     unreachable, or does not implement methodFormats, the level is not raised.
+//  2. Every member records the new level in its data directory. From then on older binaries refuse the
 //     directory. Until this step any member can be downgraded.
-//  3. The record is written. A member that has applied it writes the new formats.
+//  3. The record in the core group is written. A member that has applied it writes the new formats.
 //
 // No member joins between steps 2 and 3, because membership changes are blocked. A member that joins later reports its
 // level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a restored
@@ -34,7 +34,7 @@ const (
 	formatsLevel = "level"
 )
 
-// formats tracks and raises the format level that may be written.
+// A formats value tracks and raises the format level that members may write.
 type formats struct {
 	*env
 	backend    *backend
@@ -114,7 +114,7 @@ func (fm *formats) raise(ctx context.Context) {
 	}
 }
 
-// maybeRaise raises the level if all members can read a newer one.
+// maybeRaise raises the format level if all members can read a newer format.
 func (fm *formats) maybeRaise(ctx context.Context) error {
 	level := fm.cfg.Formats
 	for _, i := range fm.membership.list() {

@@ -77,7 +77,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect during this attempt. Retry to get the checksum from before that compaction.
+		// A compaction at rev took effect during this attempt. Retry, so that scrubber.tail can supply the checksum
+		// from before that compaction.
 	}
 }
 
@@ -118,7 +119,7 @@ func (hs *hasher) hashAt(
 	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
 }
 
-// Hash returns a checksum of all versions that are not compacted, and the store's revision.
+// Hash returns a checksum of all versions that are not compacted. It also returns the store's revision.
 func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashNow(ctx, 0)

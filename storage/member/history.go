@@ -208,9 +208,9 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which the member has seen every change of group g. It also returns the
-// time of that revision, if known. afterGap is true if the history also holds older versions, which a gap
-// separates from rev. The history may be nil.
+// completeFrom returns the revision from which the member has seen every change of group g. It also returns the time of
+// that revision, if known. afterGap is true if the history also holds older versions, which a gap separates from rev.
+// The history store, a, may be nil.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -243,7 +243,8 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns VersionsHead.NotKept for a read of span that starts at revision from. The history may be nil.
+// notKept returns the value of VersionsHead.NotKept for a read of span that starts at the given revision. The history
+// store, a, may be nil.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil

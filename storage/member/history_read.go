@@ -98,8 +98,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first window of versions before computing h.Since and calling begin. That way, h.Since
-	// accounts for any versions that the history dropped during the read.
+	// For a single key, read the first window of versions before computing h.Since and invoking the begin callback.
+	// That way, h.Since accounts for any versions that the history dropped during the read.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -251,7 +251,7 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 	return spans, nil
 }
 
-// prefixEnd returns the first key that sorts after all keys with the prefix path. path must end with a slash.
+// prefixEnd returns the first key that sorts after all keys that start with path. The path must end with a slash.
 func prefixEnd(path []byte) []byte {
 	end := bytes.Clone(path)
 	end[len(end)-1]++
@@ -303,9 +303,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v has been replaced, and the history is complete after the gap. So if v was still current at
-				// w.head.From, the version that replaced it must be stored. Drop v if no later version exists, or if
-				// the next version shows that the key was created again.
+				// v predates a gap in the history, and has been replaced. If v was still current at w.head.From, it was
+				// replaced after the gap, so its successor is stored. Drop v if there is no such successor: either no
+				// later version exists, or the next version shows that the key was created again.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

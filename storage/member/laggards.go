@@ -83,8 +83,7 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 }
 
 // end records the outcome of a snapshot, and returns the number of consecutive failures. After a success, it returns
-// the number of failures before that success. The result news reports whether the outcome differs from the previous
-// outcome.
+// the number of failures before that success. It also reports whether the outcome differs from the previous one.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leaderPlacer moves the leadership of each group to the member that should lead it. Only the goroutine that runs loop
-// accesses its mutable fields.
+// leaderPlacer moves the leadership of each group to the member that should lead it. Its mutable fields are accessed
+// only by the goroutine that runs leaderPlacer.loop.
 type leaderPlacer struct {
 	*env
 	backend  *backend

@@ -52,7 +52,7 @@ func (l *leases) load(core *mvcc.Store) error {
 	return nil
 }
 
-// applied records the lease changes that core has applied.
+// applied updates l with the lease changes that the core group has applied.
 func (l *leases) applied(changes []mvcc.LeaseChange) {
 	for _, c := range changes {
 		switch c.Kind {

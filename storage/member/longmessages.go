@@ -29,8 +29,8 @@ type longMessages struct {
 	to map[longMessage]bool
 }
 
-// longMessage identifies a long message by its group and receiver. Raft resends a message until it is answered,
-// so sendLong uses this key to avoid sending several at once.
+// longMessage identifies a long message by its group and receiver. Raft resends a message until it is answered, so
+// sendLong uses this key to send only one long message at a time to each replica.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64

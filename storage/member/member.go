@@ -11,7 +11,7 @@ import (
 
 // Member is one running member. All methods may be called concurrently.
 //
-// Its parts own their state and their locks. Only Member refers to all the parts.
+// A Member is made of parts, each with its own state and locks. Only Member refers to all the parts.
 type Member struct {
 	*env
 	backend *backend

@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// Info describes a member of the cluster. Core stores it as JSON. This encoding is part of the file format, and should
-// not be changed.
+// Info describes a member of the cluster. The core group stores it as JSON. This encoding is part of the file format,
+// and should not be changed.
 type Info struct {
 	ID         uint64   `json:"id"`
 	Name       string   `json:"name"`

@@ -17,7 +17,7 @@ import (
 )
 
 // metrics holds the member's metrics. They use etcd's names where possible, so that etcd's alert rules and dashboards
-// work. Log metrics are summed over all groups. Leadership metrics describe core.
+// work. The raft log's metrics are summed over all groups. The leadership metrics describe the core group.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram
@@ -75,7 +75,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 // slowApply is the default of etcd's --warning-apply-duration.
 const slowApply = 100 * time.Millisecond
 
-// Observe implements prometheus.Observer for the commits to the state.
+// Observe implements prometheus.Observer. It records how long a batch of applied entries took to commit.
 func (m *metrics) Observe(seconds float64) {
 	m.commit.Observe(seconds)
 	if seconds > slowApply.Seconds() {

@@ -25,7 +25,7 @@ type network struct {
 	// reconnects.
 	leaving sync.Map
 
-	mu sync.Mutex // guards connectedAt; no lock is taken after it
+	mu sync.Mutex // guards connectedAt; no other lock is taken while it is held
 	// connectedAt maps each connected member to the time at which it connected.
 	connectedAt map[uint64]time.Time
 }

@@ -8,7 +8,7 @@ type notifier struct {
 	ch chan struct{}
 }
 
-// wait returns a channel that the next notify closes.
+// wait returns a channel that is closed by the next call to notify.
 func (n *notifier) wait() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -21,8 +21,8 @@ import (
 // The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// An origin describes the initial state of a cluster. A member that first ran under an older release has the
-// zero value. The zero value matches any origin.
+// An origin describes the initial state of a cluster. If a member first ran under an older release, its origin is the
+// zero value, which matches any origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`

@@ -13,7 +13,8 @@ import (
 // restarted before then, with flags that no longer list them.
 const peersName = "PEERS"
 
-// rememberPeers writes PEERS. The file is durable once Bind has returned.
+// rememberPeers writes urls to the file PEERS. The file is durable once Bind has returned.
+//
 // REQUIRES: the directory is new.
 func (d *DataDir) rememberPeers(urls []string) error {
 	return d.writeFile(peersName, []byte(strings.Join(urls, "\n")+"\n"), true)

@@ -38,7 +38,7 @@ func (ps *promises) send() {
 	}
 }
 
-// note records a promise as the newest, unless a promise of a later epoch has arrived.
+// note stores p as the newest promise, unless a promise of a later epoch has arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()

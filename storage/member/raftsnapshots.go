@@ -150,7 +150,7 @@ func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	return nil
 }
 
-// receiveSnapshot receives a snapshot, or a raft message that is too long to be sent with others.
+// receiveSnapshot receives a snapshot, or a raft message that is too long to be batched with other messages.
 func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 	if len(header) < 2 {
 		return errors.New("member: the header of the received snapshot is too short")

@@ -23,7 +23,7 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader is the state as clients read it: a heldReader, wrapped by Config.Through.
+	// reader serves clients' reads. It is a heldReader, wrapped by Config.Through if that is set.
 	reader evaluate.Reader
 	points pointQueue
 }
@@ -90,8 +90,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// If w.Begin is set, check the table version just before calling w.Begin. Otherwise check the version after the
-	// read.
+	// Fail if the table that the request was checked against has changed. Test this just before calling w.Begin, or
+	// after the read if w.Begin was not called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -178,9 +178,9 @@ func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 // Compacted returns the compacted revision, or 0 if there never was a compaction.
 func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
-// Changes calls fn for every change to the span (key, end) in the main revisions [from, to], in revision order. The
-// events have no PrevKv. Changes stops at the first error of fn. If the range starts below the compacted revision,
-// Changes returns mvcc.ErrCompacted without calling fn.
+// Changes calls fn for every change to a range of keys in the main revisions [from, to], in revision order. key and end
+// have the meaning of etcd's key and range_end. The events have no PrevKv. Changes stops at the first error of fn. If
+// the revisions start below the compacted revision, Changes returns mvcc.ErrCompacted without calling fn.
 //
 // REQUIRES: all revisions in [from, to] are closed, that is, this member has applied everything up to them.
 func (m *Member) Changes(

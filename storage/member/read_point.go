@@ -136,8 +136,9 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// MinCoreIndex makes every read wait until core has applied the latest change to the cluster's records, such as
-		// users. So a member sees the cluster's first users even if its replica of core lags.
+		// Append MinCoreIndex. It makes every read wait until core has applied the latest change to the cluster's
+		// records, such as users. Otherwise a member whose replica of core lags could serve a read without knowing that
+		// users have been added.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

@@ -11,7 +11,8 @@ import (
 // errStuck means that this member has reported a revision to clients, and cannot catch up to it soon.
 var errStuck = errors.New("member: cannot catch up to a revision that this member has already reported to clients")
 
-// serializableRevision returns the revision for a serializable read of the groups. It asks no other member.
+// serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
+// member.
 func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupSet) (int64, error) {
 	if rp.seq.isLocal.Load() {
 		wait, cancel := rp.withRequestTimeout(ctx)

@@ -20,8 +20,8 @@ type readiness struct {
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
-	// published is set once the cluster has recorded this member's name and client URLs, and the member has the
-	// cluster's records.
+	// published is set once the cluster has recorded this member's name and client URLs, and this member has caught up
+	// on the cluster's records, such as users (see awaitRecords).
 	published  atomic.Bool
 	ready      chan struct{}
 	closeReady sync.Once
@@ -83,8 +83,8 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the cluster's current records, such as its users. A change of records has no
-// revision, so readiness.firstPromise does not cover it.
+// awaitRecords waits until this member has the cluster's current records, such as its users. Reaching the revision in
+// readiness.firstPromise is not enough, because a change of records has no revision.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
@@ -92,7 +92,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. A retry would fetch a newer point each time, and a lagging member might never catch up.
+	// Wait without a timeout. Each retry would fetch a newer position to wait for, and a lagging member might never
+	// catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

@@ -214,10 +214,10 @@ func (rc *reconfig) settle(ctx context.Context) error {
 //
 // If the quorum is lost during the wait, commitExtraEntry gives up after an election timeout.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// A cluster of two needs no extra entry, because its only majority is both members.
+	// Skip the wait in a cluster of two, because its only majority is both members.
 	//
-	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer
-	// will then soon lose its leadership, and it must acknowledge the change before that happens, as etcd does.
+	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer will
+	// then soon lose its leadership, and it must acknowledge the change before that happens, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -259,7 +259,7 @@ func (rc *reconfig) isApplied(change memberChange) bool {
 	}
 }
 
-// makeChange checks a membership change, prepares the other groups for it, and makes it in core.
+// makeChange checks a membership change, prepares the other groups for it, and then changes the core group.
 func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.checkChange(ctx, &change); err != nil {
 		return err

@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records caches the tables of cluster records (storage/mvcc/records.go) from this member's replica of core.
+// records is a cache of the tables of cluster records (storage/mvcc/records.go) in this member's replica of the core
+// group.
 type records struct {
 	*env
 	backend *backend

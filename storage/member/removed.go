@@ -77,8 +77,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If this member is not a voter, treat every removed member as still needed. A power loss could make the
-			// voters forget the removal, and they would then need the removed member's vote.
+			// If this member is not a voter, treat every removed member as still needed. Flushing this member's state
+			// does not make the removal durable on any voter. A power loss could make the voters forget the removal,
+			// and they would then need the removed member's vote.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

@@ -19,8 +19,7 @@ const startedName = "STARTED"
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {
-		// Do not use replaceFile. It always uses the same temporary file, and RaiseFormats may be calling it
-		// concurrently.
+		// Do not use replaceFile: all its calls share one temporary file, and RaiseFormats may call it concurrently.
 		err = errors.Join(d.writeFile(startedName, nil, true), engine.SyncDir(d.fs, d.dir))
 	}
 	if err != nil {

@@ -120,9 +120,9 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that lagging replicas no longer need. The entries that remain held
-// for a group may still exceed Config.HeldLogBytes. In that case updateLaggards stops holding entries for the
-// replicas that lag the most, until the rest fits.
+// updateLaggards releases the log entries that were held for lagging replicas and are no longer needed. If a group
+// still holds more than Config.HeldLogBytes, updateLaggards stops holding entries for its slowest replicas until the
+// rest fits.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -42,8 +42,8 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
-	// If the process was suspended, another member may have become the sequencer. Check that first. Otherwise all
-	// writes that arrived during the pause would be tried locally, and would fail.
+	// If the process was suspended, another member may have become the sequencer. Find out before trying the write.
+	// Otherwise all writes that arrived during the suspension would be tried locally, and would fail.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err

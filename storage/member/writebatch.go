@@ -24,12 +24,12 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch, with the table version that the request was checked against. Add returns false, and
-// the caller must use Member.Do instead, if:
+// Add adds a request to the batch. checked is the version of the table of records, such as the auth table, that the
+// request was checked against. Add returns false, and the caller must use Member.Do instead, if:
 //   - the request is not a put, a delete or a transaction;
 //   - the request deletes a range of keys, or touches several groups;
 //   - this member may have been replaced as the sequencer while its process was paused;
-//   - the table may have changed.
+//   - the table may have changed since the check.
 //
 // If Add returns true, the caller must later call either Member.ObserveWrite or Member.ObserveAbandonedWrite. It must
 // also check the outcome with MustRetry.

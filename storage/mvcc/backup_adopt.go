@@ -132,7 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written omits a partly applied entry (long_entry.go).
+			applied.Written -= freed // Written counts only fully applied entries (long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -169,8 +169,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the lease attachments ('a' rows) that were kept only for d. A row stays if its key is attached to
-// d.Lease at the backup's revision.
+// detach deletes the lease attachments ('a' rows) that remain only because the bulk delete d is still pending. A row
+// stays if its key is attached to d.Lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {

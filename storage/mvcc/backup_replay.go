@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay applies later changes to a state that Adopt has prepared. It is not safe for concurrent use.
+// Replay applies the changes made after a backup to the state that Adopt has prepared from that backup. It is not safe
+// for concurrent use.
 //
 // Run a Replay before the raft logs are created. After Finish, call Adopt again with the new revision.
 type Replay struct {
@@ -107,7 +108,7 @@ func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	return ctx.Err()
 }
 
-// stores commits the pending rows, and opens the store of each group.
+// stores opens and returns the store of each group. It first commits the pending rows.
 func (r *Replay) stores() (stores []*Store, err error) {
 	db := r.rows.db
 	if err := r.rows.commit(); err != nil {

@@ -116,7 +116,7 @@ type LeaseChange struct {
 	TTL int64
 	// Remaining is the lease's remaining TTL in seconds, as recorded by a checkpoint.
 	Remaining int64
-	// Group is the group that joined or left.
+	// Group is the group that was added (LeaseJoined) or removed (LeaseLeft).
 	Group GroupID
 	Kind  LeaseChangeKind
 }

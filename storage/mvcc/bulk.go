@@ -142,7 +142,7 @@ func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// in returns the BulkDeletes up to revision upTo that may delete keys in span.
+// in filters l. It returns the BulkDeletes that may delete keys in span and whose revision is at most upTo.
 func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	for _, d := range l {
 		if d.Rev.Main <= upTo && d.Touches(span) {
@@ -161,7 +161,7 @@ func (l bulkDeletes) before(main int64) bulkDeletes {
 	return l[:n]
 }
 
-// pending returns the BulkDeletes that lack tombstones. The list is immutable.
+// pending returns the BulkDeletes whose tombstones are not all written yet. The list is immutable.
 func (s *Store) pending() bulkDeletes {
 	if l := s.bulk.Load(); l != nil {
 		return *l

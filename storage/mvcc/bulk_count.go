@@ -94,7 +94,7 @@ func (s *Store) head() int64 {
 // selectAttached counts the keys of a lease by reading the lease's attachments ('a' rows). These rows reflect
 // only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	compacted := s.Compacted() // Read this first, so that the view has all changes up to it.
+	compacted := s.Compacted() // Read before opening the view, so the view covers this revision.
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {

@@ -36,8 +36,8 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d. The new iterator is cloned from the given one, so both read
-// the same view. pending must list every earlier BulkDelete that is unfinished in that view.
+// bulkKeys returns an iterator over the keys of d. It clones the given engine iterator, so both iterators read the same
+// view. pending must list every earlier BulkDelete that is unfinished in that view.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }

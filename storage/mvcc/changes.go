@@ -109,7 +109,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 		}
 		ok = it.Prev()
 	}
-	// Versions are stored newest first, so iterate backwards.
+	// Versions are stored newest first, so iterate backwards to visit them in revision order.
 	for steps := 1; ok; ok = it.Prev() {
 		if steps++; steps%stepsPerCheck == 0 {
 			if err := ctx.Err(); err != nil {

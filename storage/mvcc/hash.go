@@ -53,7 +53,7 @@ func HashKV(
 	return h.sum, maxCompacted, err
 }
 
-// compactedIn returns the greatest of compacted and the stores' compacted revisions.
+// compactedIn returns the maximum of the compacted argument and each store's compacted revision.
 func compactedIn(stores []*Store, compacted int64) int64 {
 	for _, s := range stores {
 		compacted = max(compacted, s.Compacted())

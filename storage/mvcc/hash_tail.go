@@ -21,8 +21,8 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if a scrub has
-// already deleted some of the changes that it must hash. This can happen if the member restarts during a scrub.
+// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if a scrub has already
+// deleted some of the changes to be hashed. This can happen if the member restarts during a scrub.
 // REQUIRES: all changes up to the revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}

@@ -365,7 +365,8 @@ func (s *Store) reload() error {
 	if !s.deferred {
 		s.Compact(compacted)
 	}
-	// Store the revision last, so that a reader that sees it also sees all its effects. Batch.Commit does the same.
+	// Store the revision last, so that all its effects are visible once a reader sees the revision. Batch.Commit does
+	// the same.
 	s.revision.Store(applied.Revision)
 	return nil
 }

@@ -28,8 +28,8 @@ const (
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished exists only while a long entry is partly applied (long_entry.go). It holds the highest revision that
-	// has been written for that entry so far, 8 bytes.
+	// metaUnfinished exists only while a long entry is partly applied (long_entry.go). It holds the highest revision
+	// written for that entry so far, as an 8-byte number.
 	metaUnfinished = "unfinished"
 )
 

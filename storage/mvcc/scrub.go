@@ -138,7 +138,7 @@ type scrubRound struct {
 	tombstones []*scrubChange
 }
 
-// scrubChange is a change and the version that it frees.
+// scrubChange describes a change to a key, and the replaced version that the scrub can delete.
 type scrubChange struct {
 	key []byte
 	rev Revision
@@ -185,7 +185,7 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 	s, bytes := r.store, r.keeper.MaxRoundBytes()
 	for n := limit; ; {
-		// Assume that the versions are as large as in the previous round.
+		// Use the limit learned from earlier attempts, on the assumption that the versions have similar sizes.
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}

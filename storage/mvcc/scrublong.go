@@ -10,7 +10,7 @@ import (
 // One revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
 // steps.
 //
-// Older revisions are unreadable after the first step. So that step already records the long revision as scrubbed,
+// Older revisions are unreadable after the first step. The first step therefore records the long revision as scrubbed,
 // although more steps remain. A crash may leave those steps undone, so the first scrub after Open starts one revision
 // early.
 
@@ -25,7 +25,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong ends the round just before the given main revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If no revision before main is left to scrub, this round is empty. scrubLong will then handle main.
+	// If no earlier revision is left to scrub, this round is empty, and scrubLong will scrub the long revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -115,8 +115,8 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong takes the next few changes from r.changes, and deletes the versions that they free. It returns false
-// if an ingest has replaced the rows.
+// stepOfLong takes the next few changes from r.changes, and deletes the versions that those changes made obsolete. It
+// returns false if an ingest has replaced the rows.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()

@@ -71,7 +71,7 @@ type Store struct {
 	stagedBytes atomic.Int64
 	// unfinished is an in-memory copy of the metaUnfinished row. The applying goroutine owns it.
 	unfinished int64
-	// longBytes is the size of effects above which an entry is long. See SetLongBytes.
+	// longBytes is the threshold for long entries: an entry is long if its effects exceed this size. See SetLongBytes.
 	longBytes int
 	// deferred is set if compactions take effect only when Compact is called; see DeferCompactions.
 	deferred bool

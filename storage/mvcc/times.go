@@ -114,7 +114,7 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	return m, ok, errors.Join(err, merr)
 }
 
-// timesSlack delays the deletion of old times, so that many are deleted at once.
+// timesSlack delays the deletion of old revision timestamps, so that many are deleted at once.
 const timesSlack = time.Hour
 
 // ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be read. The

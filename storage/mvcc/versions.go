@@ -123,7 +123,7 @@ func (s *Store) eachRow(
 // deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: check for pending deletes every time the view is opened, even after FinishDeletes. In the meantime, an
+		// NB: check for pending deletes every time the view is opened, even after FinishDeletes. Since that call, an
 		// ingest may have replaced the store's rows with rows that lack the tombstones.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {

@@ -100,8 +100,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view is safe to read at or above the highest of these revisions. They were loaded after the view was
-		// opened, so they account for every compaction whose deletions the view can see.
+		// The view is safe to read at or above v.Compacted. The compacted and scrubbed revisions are loaded after the
+		// view is opened, so they account for every compaction whose deletions the view can see.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

@@ -45,7 +45,7 @@ type batcher struct {
 	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.
 	backlog []batchRow
 	next    int
-	// keys holds the keys of the revisions in backlog. The key of a row is keys[row.key:row.rec].
+	// keys holds the keys of the revisions in backlog. The key of backlog[i] is keys[backlog[i].key:backlog[i].rec].
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.

@@ -92,8 +92,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: sub does not count the keys of d that lie before span and still lack tombstones. If there are such keys,
-		// the tombstones in span get sub-revisions that are too low, but they still sort correctly among the other
+		// NB: some keys of d may sort before the span and still lack tombstones. The field sub does not count them. The
+		// tombstones in the span then get sub-revisions that are too low, but they still sort correctly among the other
 		// changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}

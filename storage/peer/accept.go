@@ -272,7 +272,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 }
 
 // registerInbound makes conn the current connection from conn.member. If that member has an older connection,
-// registerInbound cuts it and waits until it has ended. It returns false if the Transport is closed.
+// registerInbound aborts that connection and waits for it to end. It returns false if the Transport is closed.
 func (t *Transport) registerInbound(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]
@@ -388,7 +388,7 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // An earlier answer did not fit in the queue, but this one does.
+			continue // This answer is queued, although an earlier one did not fit.
 		}
 		if r.kind == recordFailure {
 			s.cut() // The caller gets ErrUnknown.

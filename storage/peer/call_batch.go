@@ -146,7 +146,7 @@ type callContext struct {
 	context.Context //nolint:containedctx // This type is a context.
 	gone            atomic.Bool
 
-	// mu guards the fields below. The locks of contexts may be taken while it is held.
+	// mu guards the fields below. Package context may take its own locks while mu is held.
 	mu     sync.Mutex
 	whole  context.Context //nolint:containedctx // As above.
 	cancel context.CancelFunc

@@ -249,7 +249,7 @@ type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error { return e.error }
 
-// watch pings the other side, and cuts the connection after several ping intervals of silence.
+// watch sends pings to the other side, and cuts the connection after several ping intervals of silence.
 func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)

@@ -253,7 +253,8 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed logs a failed attempt to connect, unless it repeats the previous failure.
+// failed is called when an attempt to connect fails. It logs the failure, unless the previous failure at url was of the
+// same kind.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {

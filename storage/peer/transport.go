@@ -107,8 +107,8 @@ type Config struct {
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
-	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts a pending
-	// one, preferably the oldest that has sent no data (see pkg/entrance).
+	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts one that has not
+	// finished its handshake, preferably the oldest that has sent no data (see pkg/entrance).
 	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int

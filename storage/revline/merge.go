@@ -51,7 +51,8 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed records that some events up to revision are unavailable. It drops all queued events up to that revision.
+// missed tells the merge that some events up to revision are unavailable. It drops all queued events up to that
+// revision.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -65,8 +66,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's next events to the merge, and returns the updates for the sink up to the closed revision,
-// in order. It also reports whether any events were dropped to stay within the size limit.
+// addAndTake adds a group's next events to the merge. It returns, in order, the updates up to the closed revision,
+// which are ready for the sink. It also reports whether any events were dropped to stay within the size limit.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -242,8 +243,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 // next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
 // closed revision. The caller may take events from the returned queue up to, but not including, position end.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Initially, end is the first revision that is not closed. The loop lowers end to the earliest event in the queues
-	// other than oldest.
+	// Initially, end is the first revision that is not closed. The loop looks for the queue with the oldest event, and
+	// lowers end to the earliest event in any other queue.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

@@ -25,7 +25,7 @@ type Point struct {
 	MinCoreIndex uint64
 }
 
-// waiters holds the callers that wait for the line to advance.
+// waiters holds the callers that wait for the revision line to advance.
 type waiters struct{ list []*waiter }
 
 // waiter is a callback that waits for a condition.
@@ -168,7 +168,7 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes, and core has
+// WaitPoint blocks until each of the given groups has applied the log index that p.Indexes lists for it, and core has
 // applied p.MinCoreIndex.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {

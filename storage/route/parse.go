@@ -113,7 +113,7 @@ func normalizePrefix(s string) (string, error) {
 	return path.Join("/", s), nil
 }
 
-// isPlain reports whether s has only characters that are safe in a table's text.
+// isPlain reports whether s has only characters that are safe in the text form of a Table (see Table.String).
 func isPlain(s string) bool {
 	return strings.IndexFunc(s, func(r rune) bool {
 		return !isLowerAlnum(r) && (r < 'A' || r > 'Z') && !strings.ContainsRune("._-~:@+/", r)

@@ -177,8 +177,8 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end key of the part of span that t.owners[i] owns. The result more reports whether span continues
-// beyond that key.
+// cut returns the end key of the part of span that t.owners[i] owns. It also reports whether span continues beyond that
+// key.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

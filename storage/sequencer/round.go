@@ -286,7 +286,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
 // the epoch.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before raft confirms it.
+	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before the confirmation
+	// arrives.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -330,8 +331,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Tell the line that the round's revisions are no longer outstanding in core. They stay outstanding in the
-	// round's other groups.
+	// Tell the revision line that the round's revisions are no longer outstanding in the core group. They stay
+	// outstanding in the round's other groups.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

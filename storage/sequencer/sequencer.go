@@ -58,8 +58,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed all missing parts of core's last decision, and has
-	// counted them in pendingCompletions.
+	// completionsProposed is set once the sequencer has proposed the last multi-group change to each group that has yet
+	// to apply its part. By then, pendingCompletions counts those groups.
 	completionsProposed bool
 	queue               []*call
 	round               *round

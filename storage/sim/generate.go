@@ -25,7 +25,8 @@ func DefaultWeights() Weights {
 
 // Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
-	// Do not add keys. The model's sort is stable, but etcd's is stable only for up to twelve elements.
+	// Keep this list to twelve keys. The model's sort is always stable, but etcd's is stable only for up to twelve
+	// elements.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),

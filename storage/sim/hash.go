@@ -22,7 +22,7 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// If the requested revision is the compacted one, the store may return a hash that it computed before the last
-	// compaction. So also accept the hashes that result from each earlier compacted revision.
+	// compaction. So also accept the hash as it was after any earlier compaction.
 	if revision == m.compacted {
 		before = m.compactions
 	}

@@ -34,8 +34,8 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances set how often a History runs each extra action between requests. A value of n means once in n requests, on
-// average. 0 disables the action.
+// Chances holds the frequency of each extra action that a History runs between requests. A value of n means once in n
+// requests, on average. 0 disables the action.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }

@@ -54,8 +54,7 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the start of the span. This moment can always be restored, even if the span describes a gap.
 	From backup.Point `json:"from"`
-	// To is the end of the span. This moment can be restored, unless the span is a gap and is the last span of its
-	// backup.Line.
+	// To is the end of the span. This moment can be restored, unless the span is a gap at the end of its backup.Line.
 	To backup.Point `json:"to"`
 }
 

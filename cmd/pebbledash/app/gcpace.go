@@ -39,7 +39,7 @@ const (
 //   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
-	// elapsed is the time since the headroom was last set.
+	// elapsed is the time since the heap's headroom was last set.
 	elapsed time.Duration
 	// collections counts the collections since the headroom was last set.
 	collections uint64

@@ -311,8 +311,8 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and then resolves and checks the names in the targets.
-// The bounds of the time range have the syntax of historyclient.ParseMoment.
+// open connects to a member, and then resolves and checks the names in the targets. The arguments from and to bound the
+// time range, in the syntax of historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
 	a, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -421,7 +421,7 @@ func (a *historyReader) definitions(f *historyFlags, name string) (found []objec
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *a // Copy a, so that its time range stays unchanged.
+	ask := *a // Work on a copy, so that the reader's time range stays unchanged.
 	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})

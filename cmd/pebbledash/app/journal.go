@@ -30,7 +30,7 @@ type journalWriter struct {
 	fallback io.Writer
 	name     string
 
-	// mu guards line, and keeps lines in order. No other lock is taken while it is held.
+	// mu guards the line buffer, and keeps the log lines in order. No other lock is taken while mu is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

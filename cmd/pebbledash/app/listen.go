@@ -25,7 +25,8 @@ type Listener struct {
 	// Group is the raft group given for this URL in --group-listen-client-urls, or "". Even if Group is set, the
 	// listener serves the keys of all groups.
 	Group string
-	// Either is the TLS configuration of a listener that serves both TLS and plain text. Other listeners leave it nil.
+	// Either is set only on a listener that accepts both TLS and plain text. It holds that listener's TLS
+	// configuration.
 	Either *tls.Config
 }
 

@@ -58,7 +58,7 @@ func (e *Env) closeListeners() error {
 		closeAll(e.MetricsListeners), closeAll(e.OperatorListeners), closeAll(e.PeerListeners))
 }
 
-// server is the part of the gateway and its member that Run uses.
+// server holds the methods that Run needs to start and stop the gateway and its member.
 type server interface {
 	// Serve serves requests until it fails or Stop is called. After Stop it returns nil. It is called only once.
 	Serve() error
@@ -88,7 +88,7 @@ type runner struct {
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// routeKlog redirects the logs of libraries to the given logger. It may be nil.
+	// routeKlog, if not nil, redirects the logs of libraries to the given logger.
 	routeKlog    func(*slog.Logger)
 	notifySocket string
 	// resolver looks up the members of a cluster in DNS. If it is nil, the system's resolver is used.

@@ -18,8 +18,7 @@ import (
 // certificates holds the TLS configurations for connections with clients and with other members.
 type certificates struct{ clients, members *serving.TLS }
 
-// newCertificates loads the configured files, and creates self-signed ones if the flags ask for
-// them.
+// newCertificates loads the configured certificates, and creates self-signed ones if the flags ask for them.
 func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) (*certificates, error) {
 	clients, members := c.TLS, c.PeerTLS
 	if c.AutoTLS && clients.CertFile == "" {

@@ -1,3 +1,3 @@
-// Package calls records the functions of this module that a member calls during one put. It checks that the calls
-// listed in docs/architecture.md occur, in that order. It has only tests.
+// Package calls holds only tests. They trace which functions of this module a member runs during one put, and check
+// that the calls listed in docs/architecture.md occur, in that order.
 package calls

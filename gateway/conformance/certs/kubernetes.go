@@ -41,7 +41,8 @@ func (k *Kubernetes) WriteTokens() error {
 	return os.WriteFile(k.Path("tokens.csv"), []byte(strings.Join(k.tokens, "\n")+"\n"), 0o600)
 }
 
-// Kubeconfig writes the file name.kubeconfig, and returns its path. The file contains the given server URL and token.
+// Kubeconfig writes a kubeconfig with the given server URL and token to "<name>.kubeconfig", and returns the file's
+// path.
 func (k *Kubernetes) Kubeconfig(name, server, token string) (string, error) {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: k.cert.Raw})
 	text := fmt.Appendf(nil, `apiVersion: v1

@@ -17,7 +17,7 @@ type Model[T any] struct {
 	versions map[string][]version[T]
 }
 
-// version is the state of a key from revision mod on.
+// version is the state of a key, starting at the revision in the mod field.
 type version[T any] struct {
 	mod     int64
 	item    T

@@ -2,9 +2,9 @@
 // writes. It has only tests.
 //
 // Each round runs a new cluster of real processes. Three members form the cluster. Two more are added, either as voters
-// or as learners that are then promoted. Clients write all the time. At a random moment all members get SIGKILL. Either
-// some are killed a little before the others, or all are killed during or just after a membership change. Then the
-// members restart in random order, and some stay down. Each round checks these rules:
+// or as learners that are then promoted. Clients write all the time. At a random moment all members get SIGKILL. In
+// some rounds, a minority is killed a little before the rest. In some rounds, the kill comes during or just after a
+// membership change. Then the members restart in random order, and some stay down. Each round checks these rules:
 //
 //  1. Without a majority there is no leader, and no linearizable read is answered.
 //  2. With any majority there is a leader.

@@ -20,8 +20,8 @@ const (
 	abortLimit = 5 * time.Second
 )
 
-// upload buffers each part in memory, so that a failed request can be repeated. An object that fits in one
-// part takes only one request.
+// upload implements backup.Upload. It buffers each part in memory, so that a failed request can be repeated. An object
+// that fits in one part takes only one request.
 type upload struct {
 	ctx  context.Context //nolint:containedctx // Write has no context.
 	b    *Bucket

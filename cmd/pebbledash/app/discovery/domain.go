@@ -66,9 +66,9 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of each service. It fails if a lookup returns an error other than "not
-// found". If this member went on with only some of the records, it would create a different cluster from the
-// members that see them all.
+// lookUpServices returns the SRV records of each service. It fails if a lookup returns an error other than "not found".
+// Otherwise this member could continue with only some of the records, and would disagree with the other members about
+// which cluster to create.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
 	var errs [2]error

@@ -50,5 +50,5 @@ func (o *AuthOptions) Validate() []error {
 func (o *AuthOptions) applyTo(c *CompletedConfig) {
 	c.AuthToken = o.Token
 	c.AuthTokenTTL = time.Duration(o.TokenTTL) * time.Second
-	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // Clamp to fit an int. A clamped cost is still invalid.
+	c.BcryptCost = int(min(o.BcryptCost, 1<<10)) // Clamp to fit an int. The cap is far above any valid bcrypt cost.
 }

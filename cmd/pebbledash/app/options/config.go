@@ -155,7 +155,7 @@ type CompletedConfig struct {
 	AuthTokenTTL time.Duration
 	// BcryptCost is the cost of hashing a password.
 	BcryptCost int
-	// ClientCertAuth makes the common name of a client's certificate its user name.
+	// ClientCertAuth uses the common name of a client's certificate as the client's user name.
 	ClientCertAuth bool
 
 	Tracing TracingConfig

@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// obsoleteFlag describes an etcd flag that is obsolete: etcd 3.7 has removed it or ignores it. Pebbledash accepts
-// such flags from etcd 3.4 and later, as well as their environment variables and configuration keys.
+// obsoleteFlag describes a flag that etcd 3.7 has removed or ignores. Pebbledash accepts such a flag if it exists in
+// etcd 3.4 or later. It also accepts the flag's environment variable and configuration key.
 type obsoleteFlag struct {
 	name string
 	// successor is the flag that replaces the obsolete flag. It has one of two forms:

@@ -39,8 +39,8 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress accepts a peer even if its certificate does not name the address that it connects from. It does not
-	// apply to clients.
+	// SkipAddress accepts a peer even if the peer connects from an address that its certificate does not name. The
+	// option does not apply to clients.
 	SkipAddress bool
 }
 

@@ -28,7 +28,8 @@ const (
 	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. It leaves time for
 	// pods to terminate, which may take 30 seconds by default.
 	stalledDeletionTimeout = 90 * time.Second
-	// failingDeletionTimeout applies instead if the namespace's conditions report that the deletion is failing.
+	// failingDeletionTimeout replaces stalledDeletionTimeout if the namespace's conditions report that the deletion is
+	// failing.
 	failingDeletionTimeout = 10 * time.Second
 )
 

@@ -65,8 +65,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the volume mounts of the live pod, because mounts are immutable. The manifests' mounts cannot be used,
-	// because they omit the service account token.
+	// Keep the volume mounts of the live pod, because mounts are immutable. The mounts in oldManifest and newManifest
+	// cannot be used, because they omit the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {
@@ -97,7 +97,7 @@ func text(obj *unstructured.Unstructured, path ...string) string {
 	return s
 }
 
-// itemsAt returns the items of the list at path that are maps. They share memory with obj.
+// itemsAt returns the maps in the list at path, and skips other items. The maps share memory with obj.
 func itemsAt(obj *unstructured.Unstructured, path ...string) (items []*unstructured.Unstructured) {
 	list, _ := nested(obj, path...).([]any)
 	for _, item := range list {

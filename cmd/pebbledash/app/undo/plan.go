@@ -52,9 +52,9 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps the old UID of a deleted object to the object's owner references. It covers the objects that the
-	// plan leaves to their controllers (see Follow). It omits pods and run-once objects such as Jobs, because their
-	// PersistentVolumeClaims are not meant to outlive them.
+	// ownersByUID maps the old UID of a deleted object to the object's owner references. It is used to find the
+	// indirect owners of a PersistentVolumeClaim. It covers the objects that the plan leaves to their controllers (see
+	// Follow). It omits pods and run-once objects such as Jobs, because their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool

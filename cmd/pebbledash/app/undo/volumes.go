@@ -97,7 +97,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Namespace first, or another user could take its name and the data.
+	volume.needs = slices.Clone(claim.needs) // Namespace first, or another user could create it and claim the data.
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
