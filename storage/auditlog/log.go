@@ -77,7 +77,7 @@ type Log struct {
 	warned  throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
-	// floor is a Unix time in minutes. Requests that ended before it may have been deleted for lack of room.
+	// floor is a Unix time in minutes. Older requests may have been deleted for lack of room.
 	floor atomic.Int64
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64

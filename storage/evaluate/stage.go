@@ -50,7 +50,7 @@ type scope interface {
 	change(c *change)
 	// grow reserves space for changes of the given size.
 	grow(bytes int)
-	// advanceRevision advances the revision to main without a change.
+	// advanceRevision raises the revision to main, but changes no key.
 	advanceRevision(main int64)
 	// core returns the buffer for effects on leases, compaction and records.
 	core() *mvcc.Effects

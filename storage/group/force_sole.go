@@ -39,72 +39,13 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// Tail describes the end of a replica's log. Fenced, Begun and Completed are computed from the applied state and all
-// later entries, committed or not.
-type Tail struct {
-	// Committed is the index up to which the entries are known to be committed.
-	Committed uint64
-	// Last is the index of the last entry.
-	Last uint64
-	// Fenced is the epoch of the newest fence.
-	Fenced uint64
-	// Begun is the newest epoch that has an entry other than its fence, or 0 if none is known.
-	Begun uint64
-	// Completed is the ID of the newest multi-group decision that has a completion entry.
-	Completed uint64
-}
-
-// Tail describes the end of the log. It must be called after OtherReplicas, and before the group is opened.
-func (l *Log) Tail(store *mvcc.Store) (Tail, error) {
-	applied := store.Applied()
-	t := Tail{Fenced: applied.Epoch, Completed: applied.Completed}
-	if applied.Number > 0 {
-		t.Begun = applied.Epoch
-	}
-	l.mu.Lock()
-	t.Committed, t.Last = min(max(l.hard.GetCommit(), applied.Index), l.last), l.last
-	l.mu.Unlock()
-	var bad error
-	_, err := l.readEntries(applied.Index+1, t.Last+1, func(re *raftpb.Entry) (done bool) {
-		if re.GetType() != raftpb.EntryNormal || len(re.GetData()) == 0 {
-			return false
-		}
-		var e entry
-		if e, bad = decodeEntry(re.GetData()); e.kind == KindFence {
-			t.Fenced = max(t.Fenced, e.epoch)
-		} else {
-			t.Begun = max(t.Begun, e.epoch)
-		}
-		if e.kind == KindCompletion {
-			t.Completed = max(t.Completed, e.id)
-		}
-		return bad != nil
-	})
-	return t, errors.Join(err, bad)
-}
-
-// LastToKeep returns the index up to which MakeSole should commit this log. all holds the tails of all of the member's
-// groups.
-//
-// Entries that are not known to be committed are usually kept, because they may have been acknowledged. They are
-// discarded only if a newer epoch has begun, and this replica has missed that epoch's fence. That epoch may have reused
-// their revisions in other groups.
-func (t Tail) LastToKeep(all []Tail) uint64 {
-	if slices.ContainsFunc(all, func(other Tail) bool { return other.Begun > t.Fenced }) {
-		return t.Committed
-	}
-	return t.Last
-}
-
-// MakeSole durably makes the given member the only replica of the group. It commits the entries with index <= last, and
-// discards any later ones. It then appends configuration changes that remove the members in others (see
-// Log.OtherReplicas).
+// MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
+// the other members, as listed by Log.OtherReplicas. All entries in the log become committed.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
-// REQUIRES: last is at least Tail.Committed.
-func (l *Log) MakeSole(member uint64, others []uint64, last uint64) error {
+func (l *Log) MakeSole(member uint64, others []uint64) error {
 	l.mu.Lock()
-	term := l.hard.GetTerm() + 1
+	last, term := l.last, l.hard.GetTerm()+1
 	l.mu.Unlock()
 	// First make the given member a voter. It may be a learner, and the removals below must not leave the group without
 	// a voter.
@@ -123,6 +64,10 @@ func (l *Log) MakeSole(member uint64, others []uint64, last uint64) error {
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
 		})
 	}
+	// Without the other members, there is no way to tell which entries were committed. So commit them all.
+	//
+	// NB: do not discard the entries above the stored commit index. After a crash, that index can be below
+	// acknowledged writes.
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {

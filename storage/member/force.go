@@ -8,7 +8,8 @@ import (
 )
 
 // forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. The sequencer later completes unfinished multi-group changes, as after any failure.
+// log. Uncommitted entries are kept. The sequencer later completes unfinished multi-group changes, as after any
+// failure.
 func (be *backend) forceNewCluster() error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -21,7 +22,6 @@ func (be *backend) forceNewCluster() error {
 		return errNotSole
 	}
 	others := make([][]uint64, len(be.replicas))
-	tails := make([]group.Tail, len(be.replicas))
 	alone := true
 	for i, r := range be.replicas {
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
@@ -31,16 +31,15 @@ func (be *backend) forceNewCluster() error {
 		if err != nil {
 			return err
 		}
-		if tails[i], err = r.log.Tail(r.store); err != nil {
-			return err
-		}
 		alone = alone && len(others[i]) == 0
 	}
-	// Refuse if a group has its part of a multi-group change, but core's log lacks the decision. This happens if
-	// the group has caught up further than core.
-	coreLast := tails[0].LastToKeep(tails)
-	if slices.ContainsFunc(tails, func(t group.Tail) bool { return t.Completed > coreLast }) {
-		return errHalfRestored
+	// Refuse if a group has applied a multi-group change that is not yet in core's log. This happens if the group
+	// has received a snapshot that is newer than this member's replica of core.
+	last, _ := be.core.log.LastIndex()
+	for _, r := range be.replicas {
+		if r.store.Applied().Completed > last {
+			return errHalfRestored
+		}
 	}
 	if alone {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
@@ -51,12 +50,7 @@ func (be *backend) forceNewCluster() error {
 		if len(others[i]) == 0 {
 			continue
 		}
-		keep := tails[i].LastToKeep(tails)
-		if keep < tails[i].Last {
-			be.cfg.Logger.Warn("discarding a raft group's uncommitted entries, because they are from an outdated leader",
-				"group", r.name, "entries", tails[i].Last-keep)
-		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i], keep); err != nil {
+		if err := r.log.MakeSole(be.id.MemberID, others[i]); err != nil {
 			return err
 		}
 	}
