@@ -166,9 +166,8 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
 // it sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// Two changes with the same owner (top-level operation) are not compared here. They come from one nested
-	// transaction. Either they were compared when that transaction was checked, or they are in different branches, of
-	// which only one runs.
+	// A nested transaction is one top-level operation with several changes. These changes are not compared with each
+	// other here: each branch of that transaction was checked earlier, and only one branch runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 

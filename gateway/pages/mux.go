@@ -14,7 +14,7 @@ const (
 	maxHeaderBytes = 64 << 10
 )
 
-// A Mux routes requests to the pages of one kind of listener.
+// A Mux routes HTTP requests to their handlers. The client ports share one Mux, and the metrics ports another.
 type Mux struct {
 	mux   *http.ServeMux
 	paths []string

@@ -74,7 +74,7 @@ func (s *Sequencer) noteRoundLocked(rd *round) {
 	}
 }
 
-// noteReleaseLocked records how long a round held its groups.
+// noteReleaseLocked records how long a batch of multi-group requests kept its groups from evaluating other requests.
 func (s *Sequencer) noteReleaseLocked(rd *round) {
 	if s.cfg.Clock != nil {
 		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.startTime) / time.Microsecond))

@@ -37,8 +37,8 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
-	// Selector limits the plan to the objects whose labels matched it at the target moment. An object that was
-	// created after that moment is matched by its newest labels.
+	// Selector filters the objects by label. It sees an object's labels from the time that the undo goes back to. If
+	// the object did not exist then, the selector sees its newest labels.
 	Selector labels.Selector
 	// Managers holds name patterns of field managers that write on behalf of people. It extends the default list.
 	Managers []string
