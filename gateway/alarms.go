@@ -159,22 +159,24 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 // raiseTimeout bounds a call of raise, including its wait for earlier calls.
 const raiseTimeout = 10 * time.Second
 
-// raise raises an alarm, unless it is raised already.
-func (a *alarms) raise(ctx context.Context, al alarm.Alarm) {
+// raise raises an alarm, unless it is raised already. It returns false if the alarm could not be raised.
+func (a *alarms) raise(ctx context.Context, al alarm.Alarm) bool {
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
 	select {
 	case a.raiseSem <- struct{}{}:
 		defer func() { <-a.raiseSem }()
 	case <-ctx.Done():
-		return
+		return false
 	}
 	if slices.Contains(a.now.Load().list, al) {
-		return
+		return true
 	}
-	if _, err := a.change(ctx, true, al); err != nil {
+	_, err := a.change(ctx, true, al)
+	if err != nil {
 		a.log.Warn("cannot raise an alarm", slog.String("alarm", al.Row()), slog.Any("error", err))
 	}
+	return err == nil
 }
 
 var (

@@ -51,6 +51,25 @@ func TestCompactHashCheckIsRetried(t *testing.T) {
 	require.Eventually(t, s.IsCorrupt, time.Minute, time.Millisecond)
 }
 
+// A comparison is incomplete if a member was left out, or if an alarm could not be raised.
+func TestIncompleteComparison(t *testing.T) {
+	store := newFakeStore()
+	s, _ := serve(t, Config{}, store)
+	store.changed = s.RecordsChanged
+	require.True(t, s.compareMembers(t.Context()))
+	store.missing = []uint64{fakeVoter}
+	require.False(t, s.compareMembers(t.Context()))
+
+	store.missing, store.different = nil, []uint64{fakeVoter}
+	s.alarms.raiseSem <- struct{}{} // Another alarm is being raised.
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.False(t, s.compareMembers(expired))
+	<-s.alarms.raiseSem
+	require.True(t, s.compareMembers(t.Context()))
+	require.True(t, s.IsCorrupt())
+}
+
 // The periodic data check raises the CORRUPT alarm if a member's data differs. The alarm blocks writes at all
 // members, and reads at the member that it names.
 func TestCorrupt(t *testing.T) {

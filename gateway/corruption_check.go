@@ -8,6 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
+// maxComparisons limits the attempts to compare the members after one compaction. Each attempt reads all keys, and a
+// member may be down for a long time.
+const maxComparisons = 3
+
 // monitorCorruption periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
 // Only the leader compares. See Config.CorruptCheckTime.
 //
@@ -17,7 +21,7 @@ func (s *Server) monitorCorruption(compacted int64) {
 	defer stopAlways()
 	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)
 	defer stopCompactions()
-	for {
+	for attempts := 0; ; {
 		select {
 		case <-s.stopping:
 			return
@@ -30,8 +34,9 @@ func (s *Server) monitorCorruption(compacted int64) {
 		if s.store.Leader() != s.headers.memberID {
 			continue
 		}
-		if now := s.store.Compacted(); s.compareMembers(s.lifetime) {
-			compacted = now
+		attempts++
+		if now := s.store.Compacted(); s.compareMembers(s.lifetime) || attempts == maxComparisons {
+			compacted, attempts = now, 0
 		}
 	}
 }
@@ -45,8 +50,8 @@ func (s *Server) tickEvery(d time.Duration) (when <-chan time.Time, stop func())
 	return ticker.C(), ticker.Stop
 }
 
-// compareMembers compares the members' data once. It reports whether the comparison was completed, even if it found a
-// difference.
+// compareMembers compares the members' data once. It reports whether all members were compared, and all
+// necessary alarms were raised.
 func (s *Server) compareMembers(ctx context.Context) bool {
 	began := s.clock.Now()
 	c, err := s.store.Compare(ctx)
@@ -63,8 +68,11 @@ func (s *Server) compareMembers(ctx context.Context) bool {
 	if c.IsTie() {
 		suspects = []uint64{0} // Blame all, as etcd does, so no healthy member is singled out.
 	}
+	complete := len(c.Missing) == 0
 	for _, id := range suspects {
-		s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id})
+		if !s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id}) {
+			complete = false
+		}
 	}
-	return true
+	return complete
 }

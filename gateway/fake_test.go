@@ -63,6 +63,8 @@ type fakeStore struct {
 	different []uint64
 	// compared lists the members that Compare reports as compared.
 	compared []uint64
+	// missing lists the members that Compare reports as missing.
+	missing []uint64
 	// compareErrs, if set, supplies the error of each call of Compare.
 	compareErrs chan error
 	// compacted is the result of Compacted.
@@ -301,7 +303,7 @@ func (f *fakeStore) Compare(ctx context.Context) (_ member.Comparison, err error
 			err = ctx.Err()
 		}
 	}
-	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared}, err
+	return member.Comparison{Revision: fakeRevision, Different: f.different, Compared: f.compared, Missing: f.missing}, err
 }
 
 func (f *fakeStore) Records(table string) (int64, map[string][]byte, error) {
