@@ -181,16 +181,19 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
 	}
+	// A frozen candidate never answers. So ask all candidates at once, and leave time for the transfer.
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	ctx, cancel := context.WithTimeout(ctx, handOverLimit/2)
+	defer cancel()
 	candidates := ho.candidates(ctx)
+	ready := make([]chan bool, len(candidates))
 	for i, id := range candidates {
-		limit := handOverLimit
-		if i < len(candidates)-1 {
-			limit /= 3 // This candidate may be frozen. Leave time for the next one.
-		}
-		asking, cancel := context.WithTimeout(ctx, limit)
-		ready := ho.canBeSequencer(asking, id)
-		cancel()
-		if ready {
+		ready[i] = make(chan bool, 1)
+		calls.Go(func() { ready[i] <- ho.canBeSequencer(ctx, id) })
+	}
+	for i, id := range candidates {
+		if <-ready[i] {
 			return id
 		}
 	}
