@@ -73,3 +73,16 @@ func TestStatusSkipsStoppedMember(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, st.On)
 }
+
+// Only one member of each cluster may be working, so the attempts must cover every pair of URLs.
+func TestEveryPairOfURLsIsTried(t *testing.T) {
+	for sources := 1; sources <= 7; sources++ {
+		for destinations := 1; destinations <= 7; destinations++ {
+			tried := map[[2]int]bool{}
+			for n := range sources * destinations {
+				tried[[2]int{n % sources, destinationOf(n, sources) % destinations}] = true
+			}
+			require.Len(t, tried, sources*destinations)
+		}
+	}
+}

@@ -148,13 +148,18 @@ func isTransient(err error) bool {
 	}
 }
 
+// destinationOf chooses the destination's URL for attempt n, which uses the source's URL n%sources. The caller takes the
+// result modulo the number of URLs. Each pass over the source's URLs begins at the next destination, so that every pair
+// of URLs is tried.
+func destinationOf(n, sources int) int { return n%sources + n/sources }
+
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
 	m, ctx, err := openSource(ctx, cfg, n)
 	if err != nil {
 		return err
 	}
 	defer m.close()
-	if m.dst, err = connect(ctx, cfg.To, n); err != nil {
+	if m.dst, err = connect(ctx, cfg.To, destinationOf(n, len(cfg.From.URLs))); err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
 	m.dst.runsPebbledash, m.needsSnapshot = true, needsSnapshot
