@@ -203,7 +203,7 @@ func memScratch(fs engine.FS) backup.Scratch {
 	return backup.Scratch{FS: fs, Dir: "s", Progress: func(int64) {}}
 }
 
-// If reading the repository fails or the scratch directory is full, Verify reports an error. It must not report
+// If reading the repository fails or the scratch directory is unusable, Verify reports an error. It must not report
 // the backup as damaged.
 func TestVerifyCannotCheck(t *testing.T) {
 	mem := engine.NewMem()
@@ -215,6 +215,8 @@ func TestVerifyCannotCheck(t *testing.T) {
 		{failing(mem, errorfs.OpOpen, "r/files/", syscall.EACCES), engine.NewMem(), syscall.EACCES},
 		{failing(mem, errorfs.OpFileRead, "r/files/", syscall.ESTALE), engine.NewMem(), syscall.ESTALE},
 		{mem, failing(engine.NewMem(), errorfs.OpFileWrite, "", syscall.ENOSPC), syscall.ENOSPC},
+		{mem, failing(engine.NewMem(), errorfs.OpFileWrite, "", syscall.EIO), syscall.EIO},
+		{mem, failing(engine.NewMem(), errorfs.OpMkdirAll, "", syscall.EROFS), syscall.EROFS},
 	} {
 		cfg := backup.Config{Dir: "r", FS: tc.repository}
 		c, got := catalog(t, cfg), backup.Verified{}

@@ -126,7 +126,16 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		}
 	}
 	if len(c.Backups) == 0 {
-		return nil
+		removable := len(c.orphans) > 0
+		for name := range stored {
+			removable = removable || !c.isCurrent(name)
+		}
+		if !removable {
+			return nil
+		}
+		// The manifests may be on an unmounted volume, or a copy of the repository may be unfinished.
+		return fmt.Errorf("repository %s contains data, but no backup: restore the contents of %s/, or run "+
+			"\"pebbledash backup create\" first", c.repository, backupsName)
 	}
 	// Refuse to prune if a file of the newest backup is missing. The older backups may then be the only ones that
 	// can be restored.

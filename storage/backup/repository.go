@@ -90,14 +90,9 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	default:
 		r.store = &directory{fs: cfg.FS, root: cfg.Dir, clock: r.clock}
 	}
-	content, err := r.plain().read(ctx, labelName, maxLabelBytes)
+	err := r.readLabel(ctx)
 	switch {
-	case err == nil:
-		if err = r.checkLabel(content); err != nil {
-			err = MismatchError{err}
-		}
 	case !errors.Is(err, fs.ErrNotExist):
-		err = r.readError(err)
 	case mayMake:
 		err = r.initialize(ctx)
 	default:
@@ -129,6 +124,18 @@ func (r *Repository) writeError(err error) error {
 	return fmt.Errorf("cannot write to repository %s: %w", r, err)
 }
 
+// readLabel reads the REPOSITORY file, and checks that r's key matches it.
+func (r *Repository) readLabel(ctx context.Context) error {
+	content, err := r.plain().read(ctx, labelName, maxLabelBytes)
+	if err != nil {
+		return r.readError(err)
+	}
+	if err := r.checkLabel(content); err != nil {
+		return MismatchError{err}
+	}
+	return nil
+}
+
 func (r *Repository) checkLabel(content []byte) error {
 	var l label
 	switch err := json.Unmarshal(content, &l); {
@@ -155,13 +162,20 @@ const LocksName = "locks"
 
 // initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
 func (r *Repository) initialize(ctx context.Context) error {
+	hasLabel := false
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
+		hasLabel = hasLabel || name == labelName
 		top, _, _ := strings.Cut(name, "/")
 		if slices.Contains([]string{labelName, lockName, createLockName, LocksName, backupsName, filesName, changesName, tempName}, top) {
 			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
 		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): choose an empty directory or prefix", top)}
 	})
+	if hasLabel && err == nil {
+		// Another writer has just created the file, or the store wrongly reported it as missing. Overwriting the
+		// file could change the repository's key.
+		return r.readLabel(ctx)
+	}
 	l := label{Format: plainFormat}
 	if r.key != nil && err == nil {
 		var check bytes.Buffer

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -419,4 +420,23 @@ func FuzzManifest(f *testing.F) {
 			require.Equal(t, string(sound), string(data))
 		}
 	})
+}
+
+// The store wrongly reports once that REPOSITORY is missing. A writer without the key must not replace that file.
+func TestLabelIsNeverReplaced(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem(), Key: newKey(t)}
+	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	hidden := false
+	hiding := engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpOpen && op.Path == "r/REPOSITORY" && !hidden {
+			hidden = true
+			return fs.ErrNotExist
+		}
+		return nil
+	}))
+	_, err = backup.OpenOrCreate(t.Context(), backup.Config{Dir: "r", FS: hiding})
+	require.True(t, hidden)
+	require.ErrorContains(t, err, "is encrypted")
+	check(t, cfg, m.ID, content{"x": "1"})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"syscall"
 
@@ -105,6 +106,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 			v.Err = err
 		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 			v.Err = fmt.Errorf("the scratch directory is full (see --scratch-dir): %w", err)
+		case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EROFS), errors.Is(err, syscall.EMFILE), errors.Is(err, fs.ErrPermission):
+			v.Err = fmt.Errorf("cannot use the scratch directory (see --scratch-dir): %w", err)
 		case err != nil:
 			v.Damage = append(v.Damage, err.Error())
 		}
