@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -608,4 +609,47 @@ func TestRealFiles(t *testing.T) {
 		_, err = inspect.Open(inspect.Config{Dir: dir})
 		require.NotErrorIs(t, err, member.ErrLocked)
 	})
+}
+
+// An unreadable file is reported as an error. It must not count as damage, for which the advice is to discard the data.
+func TestUnreadableIsNotDamaged(t *testing.T) {
+	mem := filledFS(t, 0)
+	for _, name := range []string{"state/MANIFEST", ".sst", "raft/", "history/"} {
+		t.Run(name, func(t *testing.T) {
+			denied := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+				if op.Kind == errorfs.OpOpen && strings.Contains(op.Path, name) {
+					return &os.PathError{Op: "open", Path: op.Path, Err: os.ErrPermission}
+				}
+				return nil
+			}))
+			d, err := inspect.Open(inspect.Config{Dir: "data", FS: denied})
+			if err == nil {
+				err = d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.What) }, func(inspect.Verified) {})
+				require.NoError(t, d.Close())
+			}
+			require.ErrorIs(t, err, os.ErrPermission)
+			require.NotContains(t, err.Error(), "damaged")
+		})
+	}
+}
+
+// A subdirectory is a link to a volume that is not mounted. The member refuses to start, and leaves the link alone.
+func TestBrokenLink(t *testing.T) {
+	dir, volume := filepath.Join(t.TempDir(), "data"), t.TempDir()
+	m := openMember(t, engine.OSFS(), dir)
+	fill(t, m)
+	revision := m.Revision()
+	require.NoError(t, m.Close())
+	for _, sub := range []string{"raft", "state"} {
+		link, target, unmounted := filepath.Join(dir, sub), filepath.Join(volume, sub), filepath.Join(volume, "unmounted")
+		require.NoError(t, os.Rename(link, unmounted))
+		require.NoError(t, os.Symlink(target, link))
+		_, err := member.Open(t.Context(), memberConfig(t, engine.OSFS(), dir, 0))
+		require.ErrorContains(t, err, link+" is a broken symbolic link")
+
+		require.NoError(t, os.Rename(unmounted, target))
+		m = openMember(t, engine.OSFS(), dir)
+		require.Equal(t, revision, m.Revision())
+		require.NoError(t, m.Close())
+	}
 }

@@ -346,12 +346,26 @@ func (d *DataDir) inspect() (*versionFile, error) {
 			lost = logFilesName
 		case v.format < group.LogFileFormats && !slices.Contains(names, logName):
 			lost = logName
+		case v.format >= group.LogFileFormats && slices.Contains(names, logFilesName) && d.isMissing(logFilesName):
+			return nil, errBrokenLink(d.path(logFilesName))
+		case d.isMissing(stateName):
+			return nil, errBrokenLink(d.path(stateName))
 		default:
 			return v, nil
 		}
 		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
 	}
 	return nil, d.inspectNew(names)
+}
+
+// isMissing reports whether the subdirectory sub does not exist. It follows symbolic links.
+func (d *DataDir) isMissing(sub string) bool {
+	_, err := d.fs.Stat(d.path(sub))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func errBrokenLink(path string) error {
+	return fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", path)
 }
 
 // inspectNew checks that a directory without a VERSION file is fit for a new member. It returns an error if the

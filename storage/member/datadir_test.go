@@ -212,7 +212,7 @@ func TestDataDirRefuses(t *testing.T) {
 		},
 		{"others' checkpoints", "checkpoints/ contains data (epoch-1)", map[string]string{"checkpoints/epoch-1": ""}},
 		{"a state without VERSION", "state/ contains data", map[string]string{"state/MANIFEST-000001": ""}},
-		{"a file in place of a directory", "log/ contains data", map[string]string{"log": ""}},
+		{"a file in place of a directory", "not a directory", map[string]string{"log": ""}},
 		{
 			"the log is gone", "data directory /var/lib/pebbledash is missing the subdirectory log/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory",
 			map[string]string{"VERSION": testVersion, "state/x": ""},

@@ -168,7 +168,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	// remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
 		if _, err := fsys.Stat(top); err != nil { // If Stat succeeds, another process has just created the path.
-			return nil, fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", top)
+			return nil, errBrokenLink(top)
 		}
 	}
 	return func() error {
