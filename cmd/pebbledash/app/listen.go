@@ -86,7 +86,7 @@ func listenOne(u url.URL) (net.Listener, error) {
 	return entrance.Listen(l), nil
 }
 
-// removeStaleSocket removes a socket file left by a killed process. It fails if the socket still accepts
+// removeStaleSocket removes a socket file left by a killed process. It fails unless the socket refuses
 // connections.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
@@ -99,9 +99,13 @@ func removeStaleSocket(path string) error {
 	if info.Mode().Type() != fs.ModeSocket {
 		return fmt.Errorf("%s exists and is not a socket", path)
 	}
-	if conn, err := net.Dial("unix", path); err == nil {
+	conn, err := net.Dial("unix", path)
+	if err == nil {
 		conn.Close()
 		return fmt.Errorf("%s is in use", path)
+	}
+	if !errors.Is(err, syscall.ECONNREFUSED) {
+		return fmt.Errorf("%s may be in use: %w", path, err)
 	}
 	return os.Remove(path)
 }

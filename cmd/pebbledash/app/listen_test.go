@@ -38,6 +38,14 @@ func TestListenUnix(t *testing.T) {
 	require.NoError(t, closeAll(second), "closing again is no error")
 	require.NoFileExists(t, path)
 
+	// A dial also fails at another program's live socket, if that socket has a different type.
+	other, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
+	require.NoError(t, err)
+	_, err = listen([]url.URL{*u}, nil)
+	require.ErrorContains(t, err, "may be in use")
+	require.NoError(t, other.Close())
+	require.NoError(t, os.Remove(path))
+
 	require.NoError(t, os.WriteFile(path, []byte("precious"), 0o600))
 	_, err = listen([]url.URL{*u}, nil)
 	require.ErrorContains(t, err, "is not a socket")
