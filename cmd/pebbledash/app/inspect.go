@@ -84,8 +84,8 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	if len(behind) == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(w, "note: the member did not stop cleanly, so some raft log entries are not applied yet "+
-		"(entries per group: %s); to apply the committed entries, start the member and stop it again\n",
+	_, err = fmt.Fprintf(w, "note: some raft log entries are not applied yet (entries per group: %s), and may hold "+
+		"acknowledged writes; to apply them, start the member while its cluster has a quorum, and stop it again\n",
 		strings.Join(behind, ", "))
 	return err
 }
