@@ -126,16 +126,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		}
 	}
 	if len(c.Backups) == 0 {
-		removable := len(c.orphans) > 0
-		for name := range stored {
-			removable = removable || !c.isCurrent(name)
-		}
-		if !removable {
-			return nil
-		}
-		// The manifests may be on an unmounted volume, or a copy of the repository may be unfinished.
-		return fmt.Errorf("repository %s contains data, but no backup: restore the contents of %s/, or run "+
-			"\"pebbledash backup create\" first", c.repository, backupsName)
+		return nil
 	}
 	// Refuse to prune if a file of the newest backup is missing. The older backups may then be the only ones that
 	// can be restored.

@@ -102,15 +102,3 @@ func TestPruneWithIncompleteBackup(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, p.Removed, 2)
 }
-
-// If all manifests are missing, Prune keeps the files, because the manifests may return.
-func TestPruneWithoutManifests(t *testing.T) {
-	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
-	require.NoError(t, err)
-	require.NoError(t, cfg.FS.Rename("r/backups", "aside"))
-	_, err = prune(t.Context(), cfg, 1)
-	require.NoError(t, cfg.FS.Rename("aside", "r/backups"))
-	check(t, cfg, m.ID, content{"x": "1"})
-	require.ErrorContains(t, err, "nothing was removed")
-}

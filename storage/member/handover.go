@@ -175,26 +175,38 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor picks the next sequencer: the voter with the longest log in core, among those ready to take over. It
+// successor picks a voter that is ready to be the next sequencer. It prefers the voter with the longest log in core. It
 // returns 0 if no voter is ready, or if there is no quorum for an election.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
 	}
-	// A frozen candidate never answers. So ask all candidates at once, and leave time for the transfer.
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	ctx, cancel := context.WithTimeout(ctx, handOverLimit/2)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	candidates := ho.candidates(ctx)
-	ready := make([]chan bool, len(candidates))
-	for i, id := range candidates {
-		ready[i] = make(chan bool, 1)
-		calls.Go(func() { ready[i] <- ho.canBeSequencer(ctx, id) })
-	}
-	for i, id := range candidates {
-		if <-ready[i] {
-			return id
+	ready := make(chan uint64, len(candidates)) // A candidate that is not ready sends 0.
+	for pending := 0; len(candidates)+pending > 0; {
+		// A frozen candidate never answers, so ask the next one too after a tick.
+		var askNext <-chan time.Time
+		if len(candidates) > 0 {
+			id := candidates[0]
+			candidates, pending, askNext = candidates[1:], pending+1, ho.cfg.Clock.After(ho.cfg.TickInterval)
+			calls.Go(func() {
+				if ho.canBeSequencer(ctx, id) {
+					ready <- id
+				} else {
+					ready <- 0
+				}
+			})
+		}
+		select {
+		case id := <-ready:
+			if pending--; id != 0 {
+				return id
+			}
+		case <-askNext:
 		}
 	}
 	return 0
