@@ -61,8 +61,10 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			if dir == backupsName {
-				err = fn(name, 0) // List the manifest, or a wrong Stat would let Prune delete its files.
+			// Do not trust Stat for a manifest or for REPOSITORY. Prune would delete the backup's files, or a writer
+			// would replace REPOSITORY.
+			if dir == backupsName || name == labelName {
+				err = fn(name, 0)
 			}
 		case statErr != nil:
 			err = statErr

@@ -422,21 +422,18 @@ func FuzzManifest(f *testing.F) {
 	})
 }
 
-// The store wrongly reports once that REPOSITORY is missing. A writer without the key must not replace that file.
+// The store wrongly reports that REPOSITORY is missing. A writer without the key must not replace that file.
 func TestLabelIsNeverReplaced(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem(), Key: newKey(t)}
 	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	hidden := false
 	hiding := engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if op.Kind == errorfs.OpOpen && op.Path == "r/REPOSITORY" && !hidden {
-			hidden = true
+		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && op.Path == "r/REPOSITORY" {
 			return fs.ErrNotExist
 		}
 		return nil
 	}))
 	_, err = backup.OpenOrCreate(t.Context(), backup.Config{Dir: "r", FS: hiding})
-	require.True(t, hidden)
-	require.ErrorContains(t, err, "is encrypted")
+	require.ErrorContains(t, err, "cannot read repository")
 	check(t, cfg, m.ID, content{"x": "1"})
 }

@@ -30,7 +30,7 @@ type Verified struct {
 	// Damage describes each problem that was found.
 	Damage []string
 	// Err is set if the check could not finish: the repository was unreadable, a prune removed the data, or the scratch
-	// directory was full. The backup may be intact.
+	// directory was unusable. The backup may be intact.
 	Err error
 }
 
@@ -107,7 +107,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 			v.Err = fmt.Errorf("the scratch directory is full (see --scratch-dir): %w", err)
 		case errors.Is(err, syscall.EIO), errors.Is(err, syscall.EROFS), errors.Is(err, syscall.EMFILE), errors.Is(err, fs.ErrPermission):
-			v.Err = fmt.Errorf("cannot use the scratch directory (see --scratch-dir): %w", err)
+			v.Err = fmt.Errorf("cannot restore into the scratch directory (see --scratch-dir): %w", err)
 		case err != nil:
 			v.Damage = append(v.Damage, err.Error())
 		}

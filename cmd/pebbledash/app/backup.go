@@ -216,6 +216,16 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 		if err != nil {
 			return err
 		}
+		ids, err := r.IDs(cmd.Context())
+		if err != nil {
+			return err
+		}
+		if len(ids) == 0 {
+			// Every file would count as unneeded. But the manifests may be on an unmounted volume, or a copy of the
+			// repository may be unfinished.
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed")
+			return err
+		}
 		p, err := r.Prune(cmd.Context(), retention)
 		if err != nil {
 			return err
