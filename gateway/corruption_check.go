@@ -21,7 +21,9 @@ func (s *Server) monitorCorruption(compacted int64) {
 	defer stopAlways()
 	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)
 	defer stopCompactions()
-	for attempts := 0; ; {
+	// attempts counts the comparisons at the compacted revision "attempted".
+	attempts, attempted := 0, compacted
+	for {
 		select {
 		case <-s.stopping:
 			return
@@ -34,9 +36,11 @@ func (s *Server) monitorCorruption(compacted int64) {
 		if s.store.Leader() != s.headers.memberID {
 			continue
 		}
-		attempts++
-		if now := s.store.Compacted(); s.compareMembers(s.lifetime) || attempts == maxComparisons {
-			compacted, attempts = now, 0
+		if now := s.store.Compacted(); now != attempted {
+			attempts, attempted = 0, now
+		}
+		if attempts++; s.compareMembers(s.lifetime) || attempts >= maxComparisons {
+			compacted = attempted
 		}
 	}
 }
