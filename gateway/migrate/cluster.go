@@ -104,7 +104,7 @@ const (
 )
 
 // errSilent means that a member's stream has timed out. Its status code counts as transient (see isTransient), so the
-// migration makes another attempt, with another member.
+// migration makes another attempt, with another pair of members.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
