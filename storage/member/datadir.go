@@ -172,7 +172,7 @@ func (d *DataDir) loadUnderLock() error {
 		if err := engine.SyncDir(d.fs, d.dir); err != nil {
 			return fmt.Errorf("cannot sync data directory %s: %w", d.dir, err)
 		}
-		return nil
+		return d.checkLinks()
 	}
 	for _, leftover := range []string{tempName, startedName} {
 		if err := d.fs.Remove(d.path(leftover)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -346,10 +346,6 @@ func (d *DataDir) inspect() (*versionFile, error) {
 			lost = logFilesName
 		case v.format < group.LogFileFormats && !slices.Contains(names, logName):
 			lost = logName
-		case v.format >= group.LogFileFormats && slices.Contains(names, logFilesName) && d.isMissing(logFilesName):
-			return nil, errBrokenLink(d.path(logFilesName))
-		case d.isMissing(stateName):
-			return nil, errBrokenLink(d.path(stateName))
 		default:
 			return v, nil
 		}
@@ -358,10 +354,18 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// isMissing reports whether the subdirectory sub does not exist. It follows symbolic links.
-func (d *DataDir) isMissing(sub string) bool {
-	_, err := d.fs.Stat(d.path(sub))
-	return errors.Is(err, fs.ErrNotExist)
+// checkLinks returns an error if the directory of the state or of the raft logs is a broken symbolic link. A start would
+// otherwise take the logs for missing, and replace the link.
+func (d *DataDir) checkLinks() error {
+	names, err := d.list("")
+	for _, name := range names {
+		if name == stateName || name == logFilesName && d.Formats() >= group.LogFileFormats {
+			if _, err := d.fs.Stat(d.path(name)); errors.Is(err, fs.ErrNotExist) {
+				return errBrokenLink(d.path(name))
+			}
+		}
+	}
+	return err
 }
 
 func errBrokenLink(path string) error {
