@@ -158,6 +158,8 @@ type Group struct {
 	Begun bool
 	// The log holds the entries [First, Last], and may be empty.
 	First, Last uint64
+	// LastTerm is the term of the log's last entry.
+	LastTerm uint64
 	// Term, Vote and Commit are raft's hard state.
 	Term, Vote, Commit uint64
 	// Bytes is the size of the stored versions. Disk is the size of all rows on disk.
@@ -233,6 +235,9 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 		return err
 	}
 	if info.Last, err = log.LastIndex(); err != nil {
+		return err
+	}
+	if info.LastTerm, err = log.Term(info.Last); err != nil {
 		return err
 	}
 	hard, _, err := log.InitialState()

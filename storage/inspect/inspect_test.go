@@ -236,6 +236,7 @@ func TestUnapplied(t *testing.T) {
 	damage, groups := verify(t, d)
 	require.Empty(t, damage)
 	require.Positive(t, groups[0].Unapplied())
+	require.Greater(t, groups[0].LastTerm, groups[0].Applied.Term, "only the log knows the newest term")
 }
 
 func dataKey(group byte, user string, main int64) []byte {
@@ -646,6 +647,12 @@ func TestBrokenLink(t *testing.T) {
 		require.NoError(t, os.Symlink(target, link))
 		_, err := member.Open(t.Context(), memberConfig(t, engine.OSFS(), dir, 0))
 		require.ErrorContains(t, err, link+" is a broken symbolic link")
+		if sub == "raft" { // The keys can still be read.
+			d, err := inspect.Open(inspect.Config{Dir: dir})
+			require.NoError(t, err)
+			require.NotEmpty(t, keys(t, d, "/", 0))
+			require.NoError(t, d.Close())
+		}
 
 		require.NoError(t, os.Rename(unmounted, target))
 		m = openMember(t, engine.OSFS(), dir)

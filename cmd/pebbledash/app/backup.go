@@ -223,7 +223,8 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 		if len(ids) == 0 {
 			// Every file would count as unneeded. But the manifests may be on an unmounted volume, or a copy of the
 			// repository may be unfinished.
-			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed")
+			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
+				"to delete the files of a failed first backup, empty the repository by hand")
 			return err
 		}
 		p, err := r.Prune(cmd.Context(), retention)

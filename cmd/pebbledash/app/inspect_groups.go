@@ -59,6 +59,7 @@ type groupReport struct {
 	Epoch        uint64         `json:"epoch"`
 	FirstIndex   uint64         `json:"first_index"`
 	LastIndex    uint64         `json:"last_index"`
+	LastTerm     uint64         `json:"last_term"`
 	Term         uint64         `json:"term"`
 	Commit       uint64         `json:"commit"`
 	Revision     int64          `json:"revision"`
@@ -98,7 +99,7 @@ func newGroupsReport(dir *inspect.Dir) (*groupsReport, error) {
 	for _, g := range groups {
 		row := groupReport{
 			ID: uint16(g.ID), Name: g.Name, AppliedIndex: g.Applied.Index, AppliedTerm: g.Applied.Term,
-			Epoch: g.Applied.Epoch, FirstIndex: g.First, LastIndex: g.Last, Term: g.Term, Commit: g.Commit,
+			Epoch: g.Applied.Epoch, FirstIndex: g.First, LastIndex: g.Last, LastTerm: g.LastTerm, Term: g.Term, Commit: g.Commit,
 			Revision: g.Revision, Compacted: g.Compacted, Bytes: g.Bytes, DiskBytes: g.Disk,
 			Voters: formatIDs(g.Replicas.Voters), Learners: formatIDs(g.Replicas.Learners), Records: []recordReport{},
 		}
@@ -134,10 +135,10 @@ func (r *groupsReport) table(out io.Writer) error {
 		w.row("member "+id, "removed")
 	}
 	w.section()
-	w.row("GROUP", "APPLIED", "TERM", "EPOCH", "LOG", "REVISION", "COMPACTED", "BYTES", "ON DISK", "VOTERS", "LEARNERS")
+	w.row("GROUP", "APPLIED", "TERM", "EPOCH", "LOG", "REVISION", "COMPACTED", "BYTES", "ON DISK", "VOTERS", "LEARNERS", "LAST TERM")
 	for _, g := range r.Groups {
 		w.row(g.Name, g.AppliedIndex, g.AppliedTerm, g.Epoch, fmt.Sprintf("%d-%d", g.FirstIndex, g.LastIndex), g.Revision,
-			g.Compacted, humanBytes(g.Bytes), humanBytes(int64(g.DiskBytes)), orNone(g.Voters), orNone(g.Learners))
+			g.Compacted, humanBytes(g.Bytes), humanBytes(int64(g.DiskBytes)), orNone(g.Voters), orNone(g.Learners), g.LastTerm)
 	}
 	first := true
 	for _, g := range r.Groups {

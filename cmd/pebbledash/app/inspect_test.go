@@ -125,8 +125,8 @@ func TestInspectGroups(t *testing.T) {
 	}
 	code, stdout, _ = runMain(t, nil, "groups", dir)
 	require.Zero(t, code)
-	require.Regexp(t, `(?m)^GROUP +APPLIED +TERM +EPOCH +LOG +REVISION +COMPACTED +BYTES +ON DISK +VOTERS +LEARNERS$`, stdout)
-	require.Regexp(t, `(?m)^pods +\d+ .* `+r.MemberID+` +-$`, stdout)
+	require.Regexp(t, `(?m)^GROUP +APPLIED +TERM +EPOCH +LOG +REVISION +COMPACTED +BYTES +ON DISK +VOTERS +LEARNERS +LAST TERM$`, stdout)
+	require.Regexp(t, `(?m)^pods +\d+ .* `+r.MemberID+` +- +2$`, stdout)
 	require.Regexp(t, `(?m)^core +users +1 +1$`, stdout)
 }
 
