@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -43,7 +42,6 @@ type Config struct {
 // Dir is a data directory that is open for inspection. It must be closed.
 type Dir struct {
 	path   string
-	fs     engine.FS
 	dir    *member.DataDir
 	id     member.Identity
 	routes *route.Table
@@ -68,7 +66,7 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{path: cfg.Dir, fs: cfg.FS, dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
+	d := &Dir{path: cfg.Dir, dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
 	d.id, _ = dir.Identity()
 	if d.routes, err = route.Decode(d.id.Routes); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -80,7 +78,7 @@ func Open(cfg Config) (*Dir, error) {
 	})
 	if err != nil {
 		damage := &Damage{"", fmt.Sprintf("a database cannot be opened: %v", err)}
-		return nil, errors.Join(cmp.Or[error](d.checkPermissions(), damage), d.Close())
+		return nil, errors.Join(cmp.Or[error](dir.CheckReadable(), damage), d.Close())
 	}
 	if dir.HasHistory() {
 		d.history, d.historyErr = history.OpenReadOnly(history.Config{
@@ -94,31 +92,6 @@ func (d *Dir) open(from engine.FS, path string) (*engine.DB, error) {
 	return engine.OpenReadOnly(engine.ReadConfig{
 		Dir: path, FS: from, CacheBytes: cacheBytes, Fatal: d.guarded.Fatal,
 	})
-}
-
-// checkPermissions returns an error if this process is not allowed to read one of the databases' files. Pebble's errors
-// do not always distinguish such a file from a damaged one.
-func (d *Dir) checkPermissions() error {
-	logFiles, _, _ := d.dir.LogFiles() // If LogFiles fails, the loop below fails in the same way.
-	for _, dir := range []string{d.dir.StateDir(), d.dir.LogDir(), logFiles, d.dir.HistoryDir()} {
-		names, err := d.fs.List(dir)
-		for _, name := range names {
-			if name == "lost+found" { // Only root may read it.
-				continue
-			}
-			f, openErr := d.fs.Open(d.fs.PathJoin(dir, name))
-			if openErr == nil {
-				openErr = f.Close()
-			}
-			if errors.Is(openErr, fs.ErrPermission) {
-				err = openErr
-			}
-		}
-		if errors.Is(err, fs.ErrPermission) {
-			return fmt.Errorf("cannot read data directory %s: %w", d.path, err)
-		}
-	}
-	return nil
 }
 
 // guard calls fn, and converts Pebble's panics on damage to errors.

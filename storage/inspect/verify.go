@@ -36,7 +36,7 @@ type Verified struct {
 // Verify checks all logs and the state. It passes each problem to report, and each group's result to onGroup. It
 // returns an error only if ctx is done, or if it is not allowed to read a file.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Verified)) error {
-	if err := d.checkPermissions(); err != nil {
+	if err := d.dir.CheckReadable(); err != nil {
 		return err
 	}
 	for _, part := range []struct {

@@ -51,6 +51,26 @@ func (d *DataDir) loadExistingVersion() error {
 	return err
 }
 
+// CheckReadable returns an error if this process lacks the permission to read a file of the databases. It ignores all
+// other errors. Pebble's own errors do not always distinguish an unreadable file from a damaged one.
+func (d *DataDir) CheckReadable() error {
+	for _, sub := range []string{stateName, logName, logFilesName, historyName} {
+		names, err := d.listContents(sub)
+		for _, name := range names {
+			f, openErr := d.fs.Open(d.fs.PathJoin(d.path(sub), name))
+			if openErr == nil {
+				_ = f.Close() // Nothing was written.
+			} else if errors.Is(openErr, fs.ErrPermission) {
+				err = openErr
+			}
+		}
+		if errors.Is(err, fs.ErrPermission) {
+			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+		}
+	}
+	return nil
+}
+
 // HasHistory reports whether the history's directory may hold files. An empty mount point holds none.
 func (d *DataDir) HasHistory() bool {
 	names, err := d.listContents(historyName)
