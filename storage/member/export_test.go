@@ -158,3 +158,6 @@ func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 
 // Admit returns an error if the member refuses connections from the given member.
 func (m *Member) Admit(from uint64) error { return handler{m}.Admit(from) }
+
+// SuccessorCandidates returns the voters in the order in which a handover asks them.
+func (m *Member) SuccessorCandidates(ctx context.Context) []uint64 { return m.handover.candidates(ctx) }

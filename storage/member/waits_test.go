@@ -1,7 +1,6 @@
 package member_test
 
 import (
-	"cmp"
 	"context"
 	"net"
 	"slices"
@@ -111,14 +110,20 @@ func TestHandOverWithFrozenFollower(t *testing.T) {
 	c, hosts := onHosts(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
 	leader := c.leader()
 	leader.awaitPublished()
-	followers := c.except(leader)
-	// The leader asks followers with equal logs in the order of their IDs.
-	slices.SortFunc(followers, func(a, b *node) int { return cmp.Compare(a.id(), b.id()) })
-	frozen, healthy := followers[0], followers[1]
-	c.eventually(func() bool { return frozen.Groups()[0].Applied == leader.Groups()[0].Applied }, "the follower lags")
+	// A later entry would change the order of the candidates, so wait for the last one that a new cluster writes.
+	c.eventually(func() bool { return leader.Formats() == group.NewestFormats }, "the format level is not raised")
+	frozen, healthy := c.except(leader)[0], c.except(leader)[1]
+	c.eventually(func() bool {
+		applied := leader.Groups()[0].Applied
+		return frozen.Groups()[0].Applied == applied && healthy.Groups()[0].Applied == applied
+	}, "a follower lags")
 	c.same()
+	if leader.SuccessorCandidates(t.Context())[0] != frozen.id() {
+		frozen, healthy = healthy, frozen
+	}
 	term := healthy.Term()
 	hosts[frozen.name].pause(t)
+	require.Equal(t, []uint64{frozen.id(), healthy.id()}, leader.SuccessorCandidates(t.Context()))
 	leader.close()
 	require.Greater(t, healthy.Term(), term, "no election took place")
 }
