@@ -21,8 +21,8 @@ func (s *Server) monitorCorruption(compacted int64) {
 	defer stopAlways()
 	compactions, stopCompactions := s.tickEvery(s.cfg.CompactHashCheckTime)
 	defer stopCompactions()
-	// attempts counts the comparisons at the compacted revision "attempted".
-	attempts, attempted := 0, compacted
+	// attempts counts the comparisons since the compacted revision last changed.
+	attempts, lastSeen := 0, compacted
 	for {
 		select {
 		case <-s.stopping:
@@ -36,11 +36,11 @@ func (s *Server) monitorCorruption(compacted int64) {
 		if s.store.Leader() != s.headers.memberID {
 			continue
 		}
-		if now := s.store.Compacted(); now != attempted {
-			attempts, attempted = 0, now
+		if now := s.store.Compacted(); now != lastSeen {
+			attempts, lastSeen = 0, now
 		}
 		if attempts++; s.compareMembers(s.lifetime) || attempts >= maxComparisons {
-			compacted = attempted
+			compacted = lastSeen
 		}
 	}
 }
@@ -70,7 +70,7 @@ func (s *Server) compareMembers(ctx context.Context) bool {
 		slog.Int("different", len(c.Different)), slog.Duration("took", s.clock.Since(began)))
 	suspects := c.Different
 	if c.IsTie() {
-		suspects = []uint64{0} // Blame all, as etcd does, so no healthy member is singled out.
+		suspects = []uint64{0} // As in etcd, ID 0 blames no single member. Any of them may be healthy.
 	}
 	complete := len(c.Missing) == 0
 	for _, id := range suspects {

@@ -148,9 +148,8 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf chooses the destination's URL for attempt n, which uses the source's URL n%sources. The caller takes the
-// result modulo the number of URLs. Each pass over the source's URLs begins at the next destination, so that every pair
-// of URLs is tried.
+// destinationOf returns a number that selects the destination's URL for attempt n (see connect). The number shifts by
+// one after each pass over the source's URLs, so that every pair of URLs is tried.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
