@@ -39,13 +39,32 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
+// NewestEpoch returns the highest epoch in the state and in the unapplied log entries. It must be called after
+// OtherReplicas, and before the group is opened.
+func (l *Log) NewestEpoch(store *mvcc.Store) (uint64, error) {
+	applied := store.Applied()
+	last, _ := l.LastIndex()
+	newest := applied.Epoch
+	var bad error
+	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
+		if re.GetType() == raftpb.EntryNormal && len(re.GetData()) > 0 {
+			var e entry
+			e, bad = decodeEntry(re.GetData())
+			newest = max(newest, e.epoch)
+		}
+		return bad != nil
+	})
+	return newest, errors.Join(err, bad)
+}
+
 // MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
-// the other members, as listed by Log.OtherReplicas. All entries in the log become committed.
+// the other members, as listed by Log.OtherReplicas. All entries in the log become committed. The group continues in a
+// new term that is greater than aboveTerm.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
-func (l *Log) MakeSole(member uint64, others []uint64) error {
+func (l *Log) MakeSole(member uint64, others []uint64, aboveTerm uint64) error {
 	l.mu.Lock()
-	last, term := l.last, l.hard.GetTerm()+1
+	last, term := l.last, max(l.hard.GetTerm(), aboveTerm)+1
 	l.mu.Unlock()
 	// First make the given member a voter. It may be a learner, and the removals below must not leave the group without
 	// a voter.

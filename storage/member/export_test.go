@@ -161,3 +161,20 @@ func (m *Member) Admit(from uint64) error { return handler{m}.Admit(from) }
 
 // SuccessorCandidates returns the voters in the order in which a handover asks them.
 func (m *Member) SuccessorCandidates(ctx context.Context) []uint64 { return m.handover.candidates(ctx) }
+
+// FenceLastGroup proposes a fence in the last group only.
+func (m *Member) FenceLastGroup(epoch uint64) {
+	m.backend.replicas[len(m.backend.replicas)-1].Fence(epoch)
+}
+
+// EpochOfLastGroup returns the epoch of the newest fence that the last group has applied.
+func (m *Member) EpochOfLastGroup() uint64 {
+	return m.backend.replicas[len(m.backend.replicas)-1].store.Applied().Epoch
+}
+
+// PublishAgain repeats the last step before readiness, and reports whether it has succeeded.
+func (m *Member) PublishAgain(ctx context.Context) bool {
+	m.readiness.published.Store(false)
+	m.publish(ctx)
+	return m.readiness.published.Load()
+}

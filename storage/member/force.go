@@ -45,12 +45,22 @@ func (be *backend) forceNewCluster() error {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
+	// Core's next term becomes the number of the next epoch, so it must exceed the epochs in all groups. A group knows a
+	// newer epoch than core if this member could reach that group's leader, but not core's.
+	var newestEpoch uint64
+	for _, r := range be.replicas {
+		epoch, err := r.log.NewestEpoch(r.store)
+		if err != nil {
+			return err
+		}
+		newestEpoch = max(newestEpoch, epoch)
+	}
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(be.replicas) {
 		if len(others[i]) == 0 {
 			continue
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i]); err != nil {
+		if err := r.log.MakeSole(be.id.MemberID, others[i], newestEpoch); err != nil {
 			return err
 		}
 	}

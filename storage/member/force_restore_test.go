@@ -198,3 +198,37 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 		n.refused("the last applied entry is")
 	}
 }
+
+// A group can have the fence of an epoch that this member's replica of core has never heard of. The forced member must
+// begin a higher epoch, or the group would drop its entries.
+func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
+	for _, where := range []string{"in the state", "in the log"} {
+		t.Run(where, func(t *testing.T) {
+			force := false
+			c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })
+			n, oldState := c.nodes[2], engine.NewMem()
+			n.close()
+			_, err := vfs.Clone(n.fs, oldState, "data/state", "state")
+			require.NoError(t, err)
+			c.open(n)
+
+			const epoch = 1_000_000
+			n.FenceLastGroup(epoch)
+			c.eventually(func() bool { return n.EpochOfLastGroup() == epoch }, "the fence is not applied")
+			require.Less(t, n.Term(), uint64(epoch))
+			for _, n := range c.nodes {
+				n.close()
+			}
+			if where == "in the log" {
+				require.NoError(t, n.fs.RemoveAll("data/state"))
+				_, err = vfs.Clone(oldState, n.fs, "state", "data/state")
+				require.NoError(t, err)
+			}
+
+			force = true
+			c.open(n)
+			n.put("/registry/pods/p", "v")
+			require.Greater(t, n.EpochOfLastGroup(), uint64(epoch))
+		})
+	}
+}

@@ -60,26 +60,26 @@ func (rd *readiness) wait(ctx context.Context) error {
 // publish records this member's name and client URLs in the cluster, as soon as there is a sequencer. Readiness waits
 // for this step, so that the member list of a started cluster has all URLs.
 func (m *Member) publish(ctx context.Context) {
-	defer func() {
-		m.reconfig.waitInSync(ctx)
-		// If this is the cluster's only member, raise the format level before reporting readiness, so that the first
-		// clients can use all features.
-		if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
-			if err := m.formats.maybeRaise(ctx); err != nil {
-				m.cfg.Logger.Debug("cannot raise the format level yet", "formats", m.Formats(), "error", err)
-			}
-		}
-		m.readiness.published.Store(true)
-		m.readiness.update()
-	}()
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
 		if m.tryPublish(ctx) == nil && m.awaitRecords(ctx) == nil {
-			return
+			break
 		}
 		if m.awaitEither(ctx, sequencerChanged, membersChanged, m.cfg.electionTimeout()) != nil {
 			return
 		}
+	}
+	m.reconfig.waitInSync(ctx)
+	// If this is the cluster's only member, raise the format level before reporting readiness, so that the first
+	// clients can use all features.
+	if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
+		if err := m.formats.maybeRaise(ctx); err != nil {
+			m.cfg.Logger.Debug("cannot raise the format level yet", "formats", m.Formats(), "error", err)
+		}
+	}
+	if ctx.Err() == nil { // A member that stops or fails must not become ready.
+		m.readiness.published.Store(true)
+		m.readiness.update()
 	}
 }
 

@@ -1,6 +1,7 @@
 package member_test
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -104,4 +105,13 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 	got, _, err := late.Records("users")
 	require.NoError(t, err)
 	require.Equal(t, version, got)
+}
+
+// A member that stops during its start must not report that it is ready.
+func TestStoppingMemberIsNotReady(t *testing.T) {
+	n := newCluster(t, 1, nil).nodes[0]
+	stopping, stop := context.WithCancel(t.Context())
+	require.True(t, n.PublishAgain(stopping))
+	stop()
+	require.False(t, n.PublishAgain(stopping))
 }
