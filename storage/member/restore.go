@@ -98,8 +98,9 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
 	if err != nil {
-		if _, failed := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName)); failed == nil || errors.Is(err, ErrLocked) {
-			return Restored{}, err // Do not clean up: another process has locked or filled the directory.
+		_, stateErr := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName))
+		if !errors.Is(stateErr, fs.ErrNotExist) || errors.Is(err, ErrLocked) {
+			return Restored{}, err // Do not clean up: another process may have locked or filled the directory.
 		}
 		return Restored{}, errors.Join(err, remove())
 	}
@@ -159,7 +160,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	var made []string
 	top := dir
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
-		if _, err := fsys.Stat(parent); err == nil {
+		if _, err := fsys.Stat(parent); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 		made, top = append(made, parent), parent
