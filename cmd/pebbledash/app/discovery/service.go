@@ -28,6 +28,10 @@ const registry = "/_etcd/registry/"
 // maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
+// maxWatch is the longest wait between two reads of the member list. A watch alone is not enough: it stays silent if
+// its server has lost contact with the rest of the discovery service.
+const maxWatch = 30 * time.Second
+
 // service is one member's client of a discovery service.
 type service struct {
 	cfg    Config
@@ -155,14 +159,24 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 	return members, answer.Header.Revision, nil
 }
 
-// wait blocks until a member registers after the given revision, or the watch fails.
+// wait blocks until a member registers after the given revision, or the watch fails. It waits for maxWatch at most.
 func (s *service) wait(ctx context.Context, revision int64) error {
-	ctx, cancel := context.WithCancel(ctx)
+	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for answer := range s.client.Watch(ctx, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
-		if answer.Err() != nil || len(answer.Events) > 0 {
-			break // If the error persists, the next call of s.members returns it.
+	timer := s.cfg.Clock.NewTimer(maxWatch)
+	defer timer.Stop()
+	// Wait in a goroutine, because the call of Watch blocks until the server answers.
+	go func() {
+		defer cancel()
+		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
+			if answer.Err() != nil || len(answer.Events) > 0 {
+				return // If the error persists, the next call of s.members returns it.
+			}
 		}
+	}()
+	select {
+	case <-watching.Done():
+	case <-timer.C():
 	}
 	return ctx.Err()
 }
