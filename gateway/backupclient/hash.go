@@ -2,6 +2,7 @@ package backupclient
 
 import (
 	"context"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -9,6 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
+
+// hashLimit is how long a member may take to compute a hash, for which it reads its whole store.
+const hashLimit = 30 * time.Minute
 
 // Hash returns a member's HashKV at a revision.
 func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Hash, err error) {
@@ -23,6 +27,8 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 }
 
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
+	ctx, cancel := context.WithTimeout(ctx, hashLimit)
+	defer cancel()
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 	// CompactRevision is -1 before the first compaction.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
@@ -73,6 +74,7 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithUnaryInterceptor(retryOnTimeout),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}),
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	}
@@ -95,6 +97,9 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 }
 
 const (
+	// connectLimit is how long a member may take to accept a connection. gRPC's default of 20 s is too long for
+	// Finish, which runs while the cluster's clients are stopped.
+	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the attempt fails.
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
