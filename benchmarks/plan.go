@@ -156,7 +156,7 @@ func parse(args []string) (p *plan, name string, err error) {
 	if !ok {
 		return nil, "", fmt.Errorf("unknown mode %q; the modes are %s", name, modeNames())
 	}
-	was := chosen.plan
+	defaults := chosen.plan
 	p = &chosen.plan
 	flags := flag.NewFlagSet("benchmarks ["+strings.ReplaceAll(modeNames(), ", ", "|")+"]", flag.ContinueOnError)
 	p.addFlags(flags)
@@ -168,16 +168,47 @@ func parse(args []string) (p *plan, name string, err error) {
 		return nil, "", fmt.Errorf("unexpected arguments %q", flags.Args())
 	case len(p.peers) == 0:
 		return nil, "", errors.New("at least one -server is required")
-	case p.members < 1 || p.turns < 1 || p.measure <= 0 || p.warmup < 0,
-		was.fill > 0 != (p.fill > 0), was.value > 0 != (p.value > 0), p.fill < p.value, p.scatter && was.fill == 0,
-		was.keys > 0 != (p.keys > 0), was.minKeys > 0 != (p.minKeys > 0), was.deleteMethods == nil != (p.deleteMethods == nil), was.growing == nil != (p.growing == nil), was.kills > 0 != (p.kills > 0), was.leases > 0 != (p.leases > 0),
-		was.revisions > 0 != (p.revisions > 0), was.puts > 0 != (p.puts > 0):
-		return nil, "", errors.New("a flag has an invalid value or cannot be used in mode " + name)
+	case p.members < 1 || p.turns < 1 || p.measure <= 0 || p.warmup < 0:
+		return nil, "", errors.New("-members, -turns and -measure must be positive, and -warmup must not be negative")
+	}
+	if err := p.checkModeFlags(&defaults, name); err != nil {
+		return nil, "", err
 	}
 	if p.overrides {
 		p.peers = withOverrides(p.peers)
 	}
 	return p, name, nil
+}
+
+// checkModeFlags checks the flags that only some modes use. A mode uses such a flag if it has a default for it.
+func (p *plan) checkModeFlags(defaults *plan, mode string) error {
+	for _, f := range []struct {
+		name      string
+		used, set bool
+	}{
+		{"fill", defaults.fill > 0, p.fill > 0},
+		{"value", defaults.value > 0, p.value > 0},
+		{"scatter", defaults.fill > 0, defaults.fill > 0 || p.scatter},
+		{"keys", defaults.keys > 0, p.keys > 0},
+		{"least-keys", defaults.minKeys > 0, p.minKeys > 0},
+		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
+		{"growing", defaults.growing != nil, p.growing != nil},
+		{"kills", defaults.kills > 0, p.kills > 0},
+		{"leases", defaults.leases > 0, p.leases > 0},
+		{"revisions", defaults.revisions > 0, p.revisions > 0},
+		{"puts", defaults.puts > 0, p.puts > 0},
+	} {
+		if f.set && !f.used {
+			return fmt.Errorf("-%s cannot be used in mode %s", f.name, mode)
+		}
+		if f.used && !f.set {
+			return fmt.Errorf("-%s must be positive", f.name)
+		}
+	}
+	if p.fill < p.value {
+		return errors.New("-fill must be at least -value")
+	}
+	return nil
 }
 
 func (p *plan) addFlags(flags *flag.FlagSet) {
