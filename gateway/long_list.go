@@ -131,7 +131,7 @@ func (l *longList) send() error {
 	if !l.out.Ready() {
 		l.share.release()
 		began := l.server.clock.Now()
-		err := l.guard.wait(l.out.Wait)
+		err := l.guard.waitReady(l.out)
 		l.waitTime += l.server.clock.Since(began)
 		if err == nil {
 			err = l.share.acquire(l.ctx)

@@ -99,6 +99,14 @@ func (p *stallGuard) wait(fn func() error) error {
 	}
 }
 
+// waitReady waits until m can take its next part. It returns an error if the client takes too long.
+func (p *stallGuard) waitReady(m *transport.LongMessage) error {
+	return p.wait(func() error {
+		m.Wait()
+		return nil
+	})
+}
+
 // nextStallBudget returns a call's new time budget after the client has read a message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)

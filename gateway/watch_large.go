@@ -168,7 +168,7 @@ func (ws *watchStream) sendInParts(
 				return err
 			}
 		}
-		if err := client.wait(out.Wait); err != nil {
+		if err := client.waitReady(out); err != nil {
 			return err
 		}
 		left -= len(part)

@@ -99,10 +99,7 @@ func (l *LongMessage) Ready() bool {
 }
 
 // Wait blocks until Ready is true or the call has ended.
-func (l *LongMessage) Wait() error {
-	l.call.waitReady()
-	return nil
-}
+func (l *LongMessage) Wait() { l.call.waitReady() }
 
 func (s *Call) waitReady() {
 	s.conn.mu.Lock()

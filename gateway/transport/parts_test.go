@@ -31,7 +31,7 @@ func sendParts(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.
 	for err == nil && len(b) > 0 {
 		n := min(len(b), 1+rand.IntN(100<<10))
 		if err = long.Send(mem.SliceBuffer(b[:n])); err == nil && rand.IntN(2) == 0 {
-			err = long.Wait()
+			long.Wait()
 		}
 		b = b[n:]
 	}

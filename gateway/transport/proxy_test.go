@@ -65,7 +65,7 @@ func blanks(onCall func()) Config {
 			}
 			long, err := SendLong(ctx, 2*size)
 			for i := 0; i < 2 && err == nil; i++ {
-				_ = long.Wait()
+				long.Wait()
 				err = long.Send(mem.SliceBuffer(zeros[:size]))
 			}
 			return nil, err
