@@ -67,8 +67,8 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// slack is extra time for the overloading clients, so that they keep running until the lease renewals have ended.
-	// These clients also start before the renewals do.
+	// slack keeps the overloading clients running until the nodes have stopped renewing their leases. These clients
+	// also start first, so the overload covers all renewals.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))

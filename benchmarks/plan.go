@@ -71,8 +71,8 @@ type plan struct {
 	// find, if set, makes the "mix" mode search for the largest cluster whose latency stays within mixLimit. The
 	// search starts at the size nodes[0].
 	find bool
-	// overrides, if set, adds a second run of each server. In that run, each resource in ownGroups has its own
-	// address.
+	// overrides, if set, measures each server a second time, with a separate address for each of events, leases and
+	// pods (ownGroups).
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -288,8 +288,7 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides returns each peer twice: as given, and with a separate address for each of events, leases and pods (see
-// peer.overrides).
+// withOverrides returns two copies of each peer: the original, and one with peer.overrides set.
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {

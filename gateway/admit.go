@@ -46,8 +46,8 @@ func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) e
 	return err
 }
 
-// waitEnded records the outcome of a call's wait for a seat. It marks an admitted call in the trace, and logs
-// a refused call.
+// waitEnded records the outcome of a call's wait for admission. It marks an admitted call in the trace, and logs a
+// refused call.
 func (s *Server) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		s.trace(ctx).Mark(tracing.Admitted)
@@ -105,13 +105,14 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	if !long {
 		return resp, nil
 	}
-	// Encode a long list now, while the request still holds a processor (see cpuShare).
+	// Encode a long list here instead of in gRPC, so that the work counts against the CPU limit for long lists (see
+	// cpuShare).
 	resp, held = holdUntilSent(r, &s.codec.buffers, v), true
 	return resp, nil
 }
 
-// serveLongList answers a list that is too long for memory. The list holds its seats until its last part
-// is queued for sending.
+// serveLongList answers a list that is too long to hold in memory. The request keeps its seats (its share of the
+// admission limit) until the last part of the answer is queued for sending, or until maxHold has passed.
 func (s *Server) serveLongList(
 	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
 ) (any, error) {
@@ -137,7 +138,8 @@ type cpuShare struct {
 	noProcessor bool
 }
 
-// release frees the processor, so that another list can use it while this list is sent.
+// release gives up the list's share of the CPU, if it holds one. Another list can then run while this one is being
+// sent.
 func (s *cpuShare) release() {
 	if !s.noProcessor {
 		s.noProcessor = true
@@ -145,7 +147,8 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits for a processor. It does nothing if the list is short or already has a processor.
+// acquire waits until the list may use one of the processors that long lists share. It does nothing if the list is
+// short or already holds a processor.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsLongList() {
 		return nil

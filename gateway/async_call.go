@@ -21,12 +21,13 @@ import (
 // much as the rest of such a call. Instead, other goroutines advance it in turn:
 //
 //  1. The connection's reader decodes and checks the call (prepare).
-//  2. If no seat is free, the call waits in a queue (enqueue) until another call frees a seat.
-//  3. The call is started, as part of a callBatch, by the goroutine that assigns it a seat.
-//  4. The call is answered by the goroutine that applies its commit (writeListener).
+//  2. The call needs a seat: a unit of concurrency in package admission. If no seat is free, the
+//     call waits in a queue (enqueue).
+//  3. The goroutine that assigns the seat starts the call, as part of a [callBatch].
+//  4. The goroutine that applies the committed write answers the call (writeListener).
 //
-// A call that fails step 1 goes to Server.unary, which reports the error. A call that has to wait for anything other
-// than a seat or its commit gets a goroutine (finishBlocking).
+// If step 1 fails, Server.unary takes over the call and reports the error. If the call has to wait for anything other
+// than a seat or its commit, it gets a goroutine (finishBlocking).
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
@@ -54,8 +55,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and tries to take a seat, without blocking. If prepare returns false, it has
-// had no effect.
+// prepare decodes and checks the request, and asks admission control to let it run. It does not block. If prepare
+// returns false, it has had no effect.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
 	s := c.server
@@ -178,8 +179,8 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call, adds its response to answers, and frees its seat. If the seat passes to waiting calls, those
-// calls are added to handoff.
+// answer ends the call and adds its response to answers. It also frees the call's seat in the [admission.Limiter]. If
+// the seat passes to a waiting call, that call is added to handoff.
 func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files that one message announces.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits the checksum work for one message that announces files. Once this many bytes have
-	// been read for checksums, no more files are added to the message.
+	// maxAnnouncedBytes limits how much file data is checksummed for one message. Once announce has read this many
+	// bytes, it adds no more files and sends the message.
 	maxAnnouncedBytes = 64 << 20
 )
 

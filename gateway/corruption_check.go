@@ -70,7 +70,7 @@ func (s *Server) compareMembers(ctx context.Context) bool {
 		slog.Int("different", len(c.Different)), slog.Duration("took", s.clock.Since(began)))
 	suspects := c.Different
 	if c.IsTie() {
-		suspects = []uint64{0} // As in etcd, ID 0 blames no single member. Any of them may be healthy.
+		suspects = []uint64{0} // As in etcd, ID 0 means that the corrupt member is unknown.
 	}
 	complete := len(c.Missing) == 0
 	for _, id := range suspects {

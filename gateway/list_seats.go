@@ -25,14 +25,15 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: guarding this code with a mutex would deadlock, because leave can be re-entered. Releasing the seats
-	// starts other requests. They may free this list's answer, and freeing the answer calls leave again.
+	// NB: a mutex would deadlock here, because leave is reentrant. h.visit.Leave starts waiting requests. They may free
+	// this list's answer, which calls leave again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
 }
 
-// heldAnswer is the encoded answer to a list. It holds the list's seats until it is sent.
+// heldAnswer is the encoded response to a list request. Until it is sent, the request keeps its seats (its share of the
+// concurrency limit; see package admission).
 type heldAnswer struct {
 	heldVisit
 	buffers mem.BufferSlice
@@ -40,11 +41,13 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r, and holds the seats of v until gRPC has sent the answer.
+// holdUntilSent encodes r. The request keeps its seats (its share of the concurrency limit) until gRPC has sent the
+// answer, but at most for maxHold.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	// Append an empty buffer as a marker. gRPC frees the marker after sending, and markPool then releases the seats.
+	// Append an empty buffer, to learn when the answer has been sent. gRPC then returns that buffer to markPool, which
+	// releases the list's admission seats.
 	mark := pool.Get(bufferpool.MinBytes) // gRPC never puts a smaller buffer back into its pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
@@ -56,8 +59,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool is the buffer pool for an answer's marker (see holdUntilSent). When gRPC puts the marker back into
-// this pool, the pool frees the answer's seats.
+// markPool detects that gRPC has sent an answer. holdUntilSent appends an empty buffer from this pool to the answer.
+// gRPC calls Put on that buffer after sending, and Put releases the answer's admission seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool
@@ -71,8 +74,8 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream wraps the stream of a RangeStream call. It counts the keys and bytes that are sent. During each send it
-// gives up its processor (see cpuShare), so that another list can run.
+// heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent. During each send it gives up
+// the list's share of the CPU (see [cpuShare]), so that another list can run.
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit

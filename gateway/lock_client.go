@@ -107,8 +107,8 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError translates an error from a client that callAs has created. The result is the error that the gRPC
-// caller receives.
+// callError converts an error from the etcd client into an error for the gRPC caller. bound is the context that
+// [Server.callAs] returned with that client.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

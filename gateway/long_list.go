@@ -31,8 +31,8 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPaddingExceedsLimit means that a list exceeds grpcDefaultLimit with padding, but may fit without it. Such a list
-// is built in memory instead.
+// errPaddingExceedsLimit means that an answer exceeds grpcDefaultLimit with the padding described above, but might fit
+// without it. Such an answer is built in memory instead, where it needs no padding.
 var errPaddingExceedsLimit = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
@@ -49,7 +49,8 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.LongMessage
-	// bytesLeft is the number of bytes of keys and padding that must still be sent to reach the announced length.
+	// bytesLeft counts the bytes of keys and padding that remain to be sent. The message's length has already been
+	// sent, so exactly this many must follow.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
 	keysLeft int64
@@ -58,8 +59,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if longList.begin returned errPaddingExceedsLimit: the list exceeds grpcDefaultLimit with padding,
-	// but may fit without it.
+	// padded is set if the list is too long for grpcDefaultLimit, but might fit without its padding. sendLong then
+	// returns errPaddingExceedsLimit.
 	padded bool
 }
 

@@ -133,8 +133,8 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// retry checks that the caller is an administrator, and calls fn. It calls fn again if the migrations were changed
-// concurrently.
+// retry checks that the caller is an administrator, and calls fn with the current rows of member.MirrorTable. If fn
+// fails because the table has changed meanwhile, retry reloads the rows and calls fn again.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
@@ -180,8 +180,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		case m.running.Empty:
 			return nil
 		}
-		// The cluster now refuses other writes. Wait for the writes in flight by running an empty Mirror request. Then
-		// check again that the cluster is empty.
+		// The cluster now refuses other writes, but earlier writes may still be in flight. Wait for them, using an
+		// empty [evaluate.Mirror] as a barrier. Then check again that the cluster is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}

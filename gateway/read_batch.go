@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the waiting calls that have been admitted but not yet notified. They took over the admission
-	// seats of the reads that this batch has answered.
+	// handoff holds the calls that have been admitted but not yet notified. Each read that this batch answers frees its
+	// admission seat, which may go to a waiting call.
 	handoff admission.Handoff
 }
 

@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the cached copies of all tables. Call it after connecting RecordsChanged to the store, to
-// catch up with earlier changes.
+// ReloadRecords refreshes the server's cached alarms and users. Call it once the store has begun to call
+// [Server.RecordsChanged], because the server has missed any changes before that.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

@@ -18,8 +18,8 @@ import (
 // Streams get a grace period because they are costlier to restart.
 const leaderlessTimeouts = 3
 
-// stream is the interceptor of streaming calls. It keeps the call's state on the heap, so that the goroutine stack of
-// an idle watch can shrink.
+// stream is the gRPC interceptor for streaming calls. It keeps the call's state in a heap-allocated [serverStream]
+// instead of in local variables. That lets the runtime shrink the goroutine stack of an idle watch.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)

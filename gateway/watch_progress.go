@@ -50,8 +50,8 @@ func (s *Server) isRootKey(key []byte) bool {
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
-// maybeWantProgress is called after r was answered at the given revision. If r is a linearizable read of a resource's
-// root key, the resource's watches are asked to report progress.
+// maybeWantProgress asks a resource's watches to report progress, if r is a linearizable read of the resource's root
+// key, such as /registry/pods. revision is the revision at which r was answered.
 func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
 		s.store.RequestProgress(r.Key, revision)
@@ -59,9 +59,8 @@ func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted requests a progress notification from each of this member's watches on one resource. root is
-// the root key of that resource. Each watch sends its notification once it has reached the given revision.
-// ProgressWanted does not block.
+// ProgressWanted asks this member's watches on a resource to send a progress notification once they reach revision.
+// root is the resource's path without the trailing slash, such as /registry/pods. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	all := &s.resourceWatches
 	all.mu.RLock()
@@ -127,8 +126,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	}
 	ws.progressWanted.Store(false) // NB: reset it before the loop, or a concurrent ProgressWanted could be lost.
 	for w := range ws.progressWatches {
-		// Call pushProgressOf twice. The first call may send the notification for an older read. The second call
-		// then sends the one for the newest read, or leaves it pending until w reaches that read's revision.
+		// Call pushProgressOf twice, because each call sends at most one notification. Two may be due: one for an
+		// earlier read (awaitedRev), and one for the newest read (wantedRev).
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

@@ -193,8 +193,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is the number of deliveries between two checks of the ticker.
 const deliveriesPerTick = 16
 
-// handlePending checks the progress ticker. If wake has been called, it also handles new requests and checks
-// whether the call has ended.
+// handlePending sends the periodic progress notifications if they are due. If [watchStream.wake] has been called, it
+// also handles the client's new requests and checks whether the RPC has ended.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {

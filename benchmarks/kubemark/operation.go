@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store the negative of the failure count from before the step. Later, settleFailures adds the new failure count to
-	// it. The sum is the number of failures since this step began.
+	// Store -failed for now. settleFailures later adds the new total, which gives the number of failures since the step
+	// began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

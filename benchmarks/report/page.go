@@ -158,7 +158,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a section's charts, the axis label that describes the rows, and the names of the source files.
+// charts returns a chart for each of the section's metrics that has data. It also returns the axis label for the rows,
+// and the names of the source files.
 func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

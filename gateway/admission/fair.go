@@ -18,9 +18,9 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration that a queue is charged when one of its requests starts. After a
-	// stall, the estimate (fairQueues.guess) is far too high. Without the cap, the inflated charge would delay a
-	// queue's new requests until the charge is corrected.
+	// maxDurationEstimate caps the estimated duration (fairQueues.guess) that a queue is charged when one of its
+	// requests starts. A stall leaves the estimate far too high. Without the cap, the queue's next requests would be
+	// delayed until the charge is corrected.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 

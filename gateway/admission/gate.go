@@ -79,8 +79,8 @@ func (g *gate) leave(seats int64, t queueCharge, h *Handoff) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t.queue != nil {
-		// The request waited in a queue, and that queue was charged for the request's estimated seat time. Correct
-		// the charge now that the actual time is known.
+		// The request came through a fair queue, which was charged an estimate of the request's cost. Replace the
+		// estimate with the actual cost: the number of seats times the running time.
 		g.fair.settle(t, seats, now)
 	}
 	g.seatLocked(now, h)
@@ -111,7 +111,7 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is the hash that selects the request's queues. The fields resource and client are shown on the debug page.
+	// flow is a hash of resource and client. It selects the request's queues. The debug page shows resource and client.
 	flow     uint64
 	resource string
 	client   *peer.Peer

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify advances each collected request to its next gate. If a request is then admitted or refused, Notify passes its
-// ticket to the callback of Ticket.Enqueue.
+// Notify resumes the admission of the requests in h. Each request goes on to its next [gate], if any. Once a request is
+// admitted or refused, Notify passes its ticket to the callback of Ticket.Enqueue.
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

@@ -67,7 +67,8 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	return err
 }
 
-// Ticket moves the visit into a new ticket, and leaves v empty. The caller must call Enqueue next.
+// Ticket returns a [Ticket] with which the request can wait for seats without blocking a goroutine. The ticket takes
+// over v's state, and v is zeroed. The caller must call [Ticket.Enqueue] next.
 func (v *Visit) Ticket(caller any) *Ticket {
 	t := &Ticket{Caller: caller, visit: *v}
 	*v = Visit{}

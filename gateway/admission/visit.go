@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A Visit holds the seats of one request. Arrive returns it by value, and the code that serves the request
-// owns it.
+// A Visit tracks one request from [Limiter.Arrive] to [Visit.Leave], and holds its seats (its share of the concurrency
+// limits). The code that serves the request owns the Visit.
 type Visit struct {
 	limiter  *Limiter
 	resource *resource
@@ -64,8 +64,9 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes seats at the remaining gates in order, and stops at the first gate where it would have to
-// wait. It reports whether the request has passed all gates. If so, the request now counts as executing.
+// tryGates passes the request through its remaining gates in order, without waiting. Each [gate] limits concurrency to
+// a number of seats. tryGates reports whether the request now holds seats at all its gates. If so, the request counts
+// as executing.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -80,7 +81,8 @@ func (v *Visit) tryGates() bool {
 	return true
 }
 
-// Leave frees the seats. It may be called more than once, but not concurrently.
+// Leave releases the request's share of the concurrency limits (its seats). It may be called more than once, but not
+// concurrently.
 func (v *Visit) Leave() {
 	var h Handoff
 	v.LeaveTo(&h)

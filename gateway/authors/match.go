@@ -265,8 +265,9 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It
-// returns false if the object was already marked for deletion before the change.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. Such a request is
+// recorded with the object's UID but no revision. isListedBy returns false if the object's previous version is unknown
+// or was already marked for deletion.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }

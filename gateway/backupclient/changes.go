@@ -16,10 +16,11 @@ import (
 // errOldMember uses the code Unavailable, so that dial.First tries the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
-// isDiverged reports whether err means that the cluster's history does not contain the requested mark.
+// isDiverged reports whether err means that the requested [backup.Mark] is not in the cluster's history, for example
+// because the cluster was restored.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
-// isCompacted reports whether err means that some changes after the requested mark have been compacted.
+// isCompacted reports whether err means that some of the requested changes have been compacted.
 func isCompacted(err error) bool { return status.Code(err) == codes.OutOfRange }
 
 func markProto(m backup.Mark) *backuppb.Mark {
@@ -63,7 +64,8 @@ type changeStream struct {
 	received int64
 }
 
-// openChanges requests the changes after a mark, and waits for the head record of the change set.
+// openChanges requests the changes that follow the revision in after. It returns once it has received the first record,
+// a [backup.ChangesHead].
 func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool) (_ *changeStream, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer func() {

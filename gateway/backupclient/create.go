@@ -34,8 +34,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a Follower may set it, because creator.isFatal takes a
-	// non-nil onBegin to mean that the caller is a Follower.
+	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it, because Run uses this field to
+	// recognize a Follower (see creator.isFatal).
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -118,10 +118,12 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
+	// Errors are fatal only for a [Follower], the only caller that sets c.onBegin. "backup create" falls back to a full
+	// backup instead.
+	//
 	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup, but that backup would begin a new backup.Line. "backup create" accepts a new line, so it falls back
-	// to a full backup after any error. A Follower, the only caller that sets c.onBegin, may begin a new line only if
-	// the cluster's history has diverged.
+	// full backup, but that backup would begin a new [backup.Line]. A Follower must not begin a new line unless the
+	// cluster's history has diverged.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -171,7 +173,8 @@ func isOfSuspect(m *backup.Manifest) bool {
 // cluster's history has not diverged, chooseLine returns the previous backup's line. If the member cannot tell
 // whether the history has diverged, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the name of the backup.Line deterministically, so that concurrent writers choose the same name.
+	// The name of a new [backup.Line] depends only on the cluster and the previous backup, so that concurrent writers
+	// choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -183,8 +186,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments in this backup.Line. If so, use the line only if the member's changes
-		// continue where those segments end.
+		// A failed backup may have left segments (stored change sets) in this line. If so, use the line only if the
+		// member's history continues from the last segment. Otherwise try the next name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

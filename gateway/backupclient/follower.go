@@ -220,12 +220,13 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. It directs all later segments to the backup.Line of that backup.
+// onBackupBegin is called when a backup begins. From then on, segments are stored in that backup's [backup.Line], an
+// unbroken history of the cluster.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start the segments right away, at the backup's mark. If they waited for the backup to finish, the mark's revision
-	// might be compacted in the meantime.
+	// Start copying changes into segments now, from the backup's revision. By the time the backup finishes, that
+	// revision might be compacted.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A member of release c6eac26 does not report a missing quorum, so check the quorum here. Such a member is
-	// recognized by a nil head.Mark.
+	// A member of release c6eac26 sends no head.Mark, and does not report that it lacks a quorum. For such a member,
+	// check the quorum here.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}

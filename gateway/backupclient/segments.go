@@ -162,7 +162,8 @@ func (s *segmenter) reportFailureThrottled(ctx context.Context, err error) {
 
 var errNoHead = errors.New("timed out waiting for the member to send changes")
 
-// add stores the changes after a position as one segment, and returns the mark at which they end.
+// add fetches the changes after from.mark, and stores them in the repository as one segment. It returns the
+// [backup.Mark] at which the changes end.
 func (s *segmenter) add(ctx context.Context, from *position, previous backup.Point) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
@@ -179,8 +180,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Make the new segment sort after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// Store an empty change set only once per idleInterval. A change set is empty if its backup.Mark (head.To) and its
-	// TablesSum are unchanged. Leases need no separate check: a change to a lease also changes the Mark.
+	// If nothing has changed, store a segment only once per idleInterval. Any change to keys or leases changes head.To.
+	// Any change to users, roles or alarms changes head.TablesSum.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}
@@ -216,8 +217,8 @@ func (s *segmenter) connect(ctx context.Context) error {
 	return err
 }
 
-// tryNextEndpoint makes the next segment use a new connection, starting with the next endpoint. Reconnecting
-// also replaces an expired token.
+// tryNextEndpoint closes the connection, so that the next [backup.Segment] is fetched over a new one. The next endpoint
+// is tried first. Reconnecting also replaces an expired token.
 func (s *segmenter) tryNextEndpoint() {
 	s.disconnect()
 	s.firstEndpoint++

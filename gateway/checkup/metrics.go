@@ -164,9 +164,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations that a histogram recorded between two samples. It returns
-// 0 if there are no such observations. The result is rounded up to a bucket's bound, and is at most the last
-// finite bound.
+// p99 returns the 99th percentile of a histogram's observations between two samples, or 0 if there are none. It always
+// ignores at least the minOutliers slowest observations. The result is rounded up to a bucket's bound, and is at most
+// the last finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

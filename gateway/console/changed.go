@@ -39,7 +39,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of is the scope as the user entered it. It is empty for all objects.
+	// Of selects the objects or keys whose changes are shown. It holds the text that the user entered, and is empty for
+	// all objects.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -223,7 +224,8 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious fills in the older version of a pair, because readByRevision does not load that version.
+// loadPrevious sets one.before to the version that one.after replaced, if the store still has it. readByRevision does
+// not load that version.
 func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil

@@ -39,7 +39,7 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	// First is the revision at the moment From. Last is the revision at the moment To.
+	// First and Last are the revisions that From and To resolve to.
 	First, Last int64
 	Columns     bool
 	Lines       []line

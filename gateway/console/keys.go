@@ -179,7 +179,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// Once countTime is used up, the page counts at most fewKeys more keys in each folder.
+	// fewKeys is the number of keys counted in a folder between two checks of countTime. Even after the time is up,
+	// each folder is counted up to fewKeys.
 	fewKeys = 250
 )
 

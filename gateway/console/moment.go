@@ -44,7 +44,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a single moment, or the end of a period. A zero result means now.
+// momentOf parses a time or a revision. It returns the zero Moment for "now". Use [console.parseStart] for the start of
+// a period.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -100,8 +101,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Once Lacks is set, keep it set. Only the first read can detect that the requested time precedes the history's
-	// oldest timestamp, because later reads ask by revision.
+	// Never clear t.Lacks. Only the first read asks by time, so only that read can tell that the time is older than the
+	// history's oldest timestamp. Later reads ask by revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -25,7 +25,8 @@ type resourceRow struct {
 	// Percent is the resource's share of the total. It is computed from the column that the table is sorted by.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
-	// Plot is an SVG path of the replaced or deleted bytes over time. It is empty if there is no data.
+	// Plot is an SVG path that shows how many bytes of the resource were replaced or deleted over time. It is empty if
+	// there is no data.
 	Plot string
 	// Most is the largest value in the plot.
 	Most int64

@@ -25,7 +25,8 @@ const (
 // ErrClosed is returned by Trusted and Untrusted after Shutdown.
 var ErrClosed = errors.New("gateway: the server has stopped")
 
-// A Loopback holds two connections from a server to itself. One is trusted, and the other is untrusted.
+// A Loopback holds two in-memory gRPC connections from a server to itself. [Loopback.Trusted] is for calls whose
+// metadata the server has written itself. [Loopback.Untrusted] is for calls whose metadata comes from a client.
 type Loopback struct {
 	serve   func(net.Listener)
 	options []grpc.DialOption

@@ -40,7 +40,8 @@ type batch struct {
 	unacked   int
 	// subs is the next free sub-revision of the last revision added.
 	subs int64
-	// gapEnd is the last revision of the gap that is being filled, if there is one. See type gap.
+	// gapEnd is the last revision of the [gap] being filled, if any. A gap is a range of revisions that the source
+	// compacted before the destination received them.
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
@@ -168,8 +169,9 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a gap (see type gap) lack some of their changes, which is allowed only for compacted revisions.
-	// So compact the destination up to the last added revision, but not beyond the end of the gap.
+	// The revisions in a [gap] lack some of their changes, because the source compacted them before they were copied.
+	// Only compacted revisions are allowed to be incomplete. So compact the destination up to the last added revision,
+	// but not beyond the end of the gap.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

@@ -121,8 +121,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Reading the users may require a slow snapshot download. So read them before catching up with the source, because
-	// clients are waiting for the switch to the destination.
+	// Read the users first, because this may require a slow snapshot download. After the catch-up with the source, the
+	// download would delay the clients that are waiting to switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err

@@ -47,8 +47,9 @@ type gap struct {
 	end int64
 }
 
-// findGap compares the destination with a snapshot, and returns the gap between them. compacted is the snapshot's
-// compacted revision.
+// findGap returns the [gap]: the revisions that the source compacted before the destination received them. The gap may
+// be empty. findGap compares the destination's keys with the snapshot to find the keys that must be deleted. compacted
+// is the snapshot's compacted revision.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -103,8 +104,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds to the batch the deletions that are planned before the given revision. Call it before adding that
-// revision's changes.
+// advance adds the gap's generated deletions to the batch, up to but not including the given revision. Call it before
+// adding that revision's changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -114,8 +115,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan fills the gap up to revision-1. It then lists the destination's keys again, and schedules the
-// remaining deletions, starting at the given revision.
+// replan plans the deletions again, from a fresh list of the destination's keys. The new plan starts at the given
+// revision. Before it lists the keys, replan brings the destination up to revision-1.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

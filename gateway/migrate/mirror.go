@@ -148,8 +148,9 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf returns a number that selects the destination's URL for attempt n (see connect). The number shifts by
-// one after each pass over the source's URLs, so that every pair of URLs is tried.
+// destinationOf returns the index of the destination URL for attempt n. The caller must reduce it modulo the number of
+// destination URLs. sources is the number of source URLs. The index shifts by one after each pass over the source URLs,
+// so that every pair of URLs is tried.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -240,7 +241,7 @@ func (m *mirror) close() {
 	}
 }
 
-// begin starts or resumes a migration. When it returns, the destination has all revisions that precede the start of the
+// begin starts or resumes a migration. If it succeeds, the destination has all revisions that precede the start of the
 // source's watch.
 func (m *mirror) begin(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})

@@ -52,7 +52,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is a key that was written in the last revision included in count.
+	// key is one of the keys written in the last counted revision.
 	key []byte
 }
 

@@ -60,8 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// A write updates the timestamp in its field manager's entry. So drop the entries with old timestamps: they are not
-	// from this write. Keep the entries without a timestamp, because a write to the scale subresource sets none.
+	// Keep only the entries that this write may have touched. A write updates the timestamp of its field manager's
+	// entry, so an entry older than since is from an earlier write. An entry without a timestamp stays, because a write
+	// to the scale subresource sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

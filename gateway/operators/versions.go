@@ -114,8 +114,8 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	if err != nil || rev < 1 {
 		return nil, missing
 	}
-	// The "v2" in gadgets.v2.example.com may be an API version, as kubectl reads it, or a part of the API group. Try
-	// both interpretations.
+	// A resource name such as gadgets.v2.example.com is ambiguous. kubectl takes "v2" as the API version, but it could
+	// also be part of the API group. Try both.
 	asKubectl, _ := route.PathOf(objects.Resource(name[:first]))
 	asStored, _ := objects.PathOfStored(name[:first])
 	paths := []string{asKubectl}
@@ -346,11 +346,12 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// The previous page may have ended in the middle of an object's versions. Read the rest of them first.
+		// Do not report one resource's h.Since for a page that spans several resources, as a query without a path does.
+		// If h.Partly is set, the history does not cover rest.Key, and h.Since is valid only for that key's resource.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If h.Partly is set, the history does not cover rest.Key, so h.Since applies only to that key's resource.
-			// A query without a path spans several resources. In that case do not report h.Since for the whole page.
+			// Ignore h.Since if it describes only one resource but the query spans all resources. h.Partly means that
+			// the history does not cover rest.Key, and h.Since then applies only to that key's resource.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

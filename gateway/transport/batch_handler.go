@@ -70,7 +70,8 @@ func (s *Call) notifyEnded(err error) {
 	}
 }
 
-// Flush writes all pending answers on the call's connection, from any batch of Answers. It does not block.
+// Flush sends all answers that are pending on the call's connection, without waiting for [Answers.Send]. It does not
+// block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
 // Answers collects the answers of a batch handler, so that all answers for a connection go out in one write.

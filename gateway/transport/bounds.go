@@ -22,9 +22,9 @@ const (
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how many server ticks an upload may take to send a frame's worth of data. A slower upload
-	// loses its turn (see the type uploads). One tick would be too few, because the next tick may come right after the
-	// turn begins.
+	// uploadStallTicks is the time, in server ticks, within which an upload must send a frame's worth of data. A slower
+	// upload loses its turn, the permission to send the rest of its request (see [uploads]). One tick would be too
+	// short, because the next tick may come right after the turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -36,15 +36,15 @@ const (
 	// maxUnsent limits the bytes of output that wait to be written to a connection. Above this limit, the server
 	// stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUnreadBytes limits the memory of a connection's unread answers. The limit applies to each kind of answer
-	// separately (budget.go).
+	// maxUnreadBytes limits the memory held by answers that the client has not read yet. The limit is per connection
+	// and per kind of answer (budget.go).
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on a budget's usage. The usage can exceed maxUnreadBytes, because some answers are
-	// queued even when the budget is full (see keptAnswers). Once the usage reaches maxOverdrawn, the server replaces
-	// long answers with errUnread.
+	// maxOverdrawn is the hard limit on the bytes charged to a [budget]. At this limit, the server replaces large
+	// answers with errUnread. maxUnreadBytes is only a soft limit, because some answers are queued even when the budget
+	// is full (see keptAnswers).
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -18,7 +18,8 @@ import (
 //
 // Invariant: on an open connection, a call waits only if the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers, plus the memory reserved for reads that are being repeated.
+	// bytes is the memory charged for queued answers. It includes the room reserved for read-only calls that run again
+	// because their first answer did not fit.
 	bytes   int
 	waiting list.List // of *Call
 }
@@ -28,8 +29,8 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
 // budgets, a slow client delays fewer of the other clients' calls.
 const (
-	// keptAnswers is the budget for short answers, and for the answers of calls that cannot be repeated. If this
-	// budget is used up, such answers are still queued, but new calls have to wait.
+	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to run again. If this
+	// budget is full, such answers are still queued, but new calls must wait.
 	keptAnswers = iota
 	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. These answers
 	// wait only for the connection's window.
@@ -89,7 +90,7 @@ func (c *conn) dischargeLocked(s *Call) {
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// While the call waits, charge its request to c.unfinished, as if the request were an incomplete message.
+	// A waiting request holds memory, so it counts against the same limit as the connection's incomplete messages.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)

@@ -71,8 +71,8 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the handler's first answer was dropped because the call's budget was full. The
-	// handler runs again when the budget has room.
+	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
+	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
 	// budget is the budget that the call is charged to or waits for, if any.
 	budget *budget

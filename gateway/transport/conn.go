@@ -84,8 +84,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
-	// lastAnswers is the Answers batch that most recently added an answer to this connection. Answers.Send clears the
-	// field.
+	// lastAnswers is the last [Answers] batch that added an answer to this connection. It keeps the batch from listing
+	// the connection again for each answer. Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender
@@ -223,8 +223,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked removes the call's request from the connection's count of bytes in incomplete messages. It also gives
-// up the call's upload turn (see the type uploads).
+// releaseLocked stops counting the call's request against the connection's limits. It subtracts the request's bytes
+// from c.unfinished, and gives up the call's upload turn or its place in the queue for one (see [uploads]).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

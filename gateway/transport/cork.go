@@ -44,7 +44,8 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// Do not cork a stream that is blocked on its client, because it will not send anything soon.
+	// Skip a stream that is waiting for its client to read. It will not send soon, so corking it would only delay the
+	// other streams (see [Corker]).
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}

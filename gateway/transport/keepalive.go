@@ -111,8 +111,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Even if no write is blocked, the connection may be waiting for the socket's send queue to drain, either to
-	// send more data or to finish closing.
+	// A client that does not read can stall the connection without blocking a write. That happens when the connection
+	// waits for the socket's send queue to drain, before it sends more data or finishes closing.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

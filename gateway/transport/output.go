@@ -18,7 +18,8 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if the start of data was split off into an earlier piece, which may still be unwritten.
+	// isRemainder is set if this piece is what remains after a split. The first part shares this piece's buffer, and
+	// might not have been written yet.
 	isRemainder bool
 }
 
@@ -35,7 +36,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a piece that the output points to instead of copying it into its buffer.
+// reference is a [piece] of a message that is written from its own memory, without being copied into output.b.
 type reference struct {
 	piece
 	// at is the piece's position in output.b.

@@ -50,7 +50,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the ack of a windowProbe ping is delayed.
 	probePending bool
-	// probeAckEnd is the offset in the connection's output at which the latest ack of a windowProbe ping ends.
+	// probeAckEnd is the output offset just past the latest ack of a windowProbe ping.
 	probeAckEnd int64
 	corks       corks
 
@@ -85,8 +85,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the output without waiting for its turn in c.line. Half of each
-// write is reserved for the calls in c.line, so that new calls cannot starve them.
+// maySkipLineLocked reports whether a call can add to the pending output now, ahead of the calls that wait in c.line.
+// While any call waits there, the others can fill the output only up to half of maxOutput. This keeps new calls from
+// starving the waiting ones.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2

@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor determines the timeout of a stalled call when memory is scarce. That timeout is
-// Config.WriteTimeout / shortTimeoutDivisor.
+// shortTimeoutDivisor shortens the write timeout when memory is scarce. A stalled call is then reset after
+// Config.WriteTimeout / shortTimeoutDivisor, but no sooner than uploadStallTicks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is

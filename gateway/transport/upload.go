@@ -192,8 +192,8 @@ func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
 }
 
-// grantLocked gives s an upload turn if it has none. It then widens the flow-control window of s to fit the
-// rest of the request.
+// grantLocked widens the flow-control window of s, so that the client can send the rest of the request. It first gives
+// s an upload turn (see [uploads]) if s has none.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
@@ -212,8 +212,8 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked ends the upload turn of s, if any, and gives turns to the waiting calls that now have room. The window
-// of s does not shrink.
+// endTurnLocked ends the upload turn of s (see [uploads]), if s has one. It then gives turns to waiting calls, in
+// order, as far as the limits allow. It does not shrink the flow-control window of s.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

@@ -152,8 +152,9 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	}, fn)
 }
 
-// run implements Write and Read. A refusal can be wrong if this member has not yet applied a new permission.
-// So unless trustRefusal is set, run checks a refused request again, against the latest users.
+// run implements Write and Read. If the rule refuses the request, run fetches the latest users and checks once more,
+// because this member might not have applied a newly granted permission yet. If trustRefusal is set, the first refusal
+// is final.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

@@ -202,9 +202,11 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// This member's users and roles may be stale, and a stream cannot be retried once it has begun. So for a
-	// linearizable stream, identify the caller again with up-to-date users and roles. Skip this step if this member has
-	// no users yet. In that case RecheckStream repeats the permission check once the first users appear.
+	// For a linearizable stream, identify the caller again with the latest users and roles. This member's copy may be
+	// stale, and a stream cannot be retried once it has begun.
+	//
+	// A member that has no users yet skips this step. If users appear during the stream, RecheckStream checks the
+	// permission again.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

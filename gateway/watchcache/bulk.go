@@ -78,12 +78,12 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a revision that contains a bulk delete. The deleted keys are passed as spans instead
-// of events. The hub reads their events from the Source.
+// PublishBulk is like Publish, for a revision that deletes many keys at once. The caller passes no events for these
+// keys, only the spans that cover them. The hub reads the delete events from the [Source] if a watcher needs them.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Ignore an error. Without a view, the events are read from the store later, like those of any other revision.
+		// An error is harmless. If b has no view, its events are read from the store later, as for any other revision.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -104,8 +104,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked ends every watched span that overlaps the keys deleted by b. The hub has not loaded b's events yet, so
-// the watchers of such a span must catch up by themselves.
+// endBulkLocked ends every watched [span] that overlaps the keys deleted by b. An ended span receives no more events.
+// The hub has not loaded b's events yet, so the span's watchers must catch up by themselves.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {

@@ -13,8 +13,8 @@ import (
 // reached, or the compacted revision if a compaction has ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
-	// As in etcd, a watch that begins below the compacted revision is refused, even if the window could
-	// still serve it. A watch that is already running is not affected.
+	// Refuse a new watch that starts below the compacted revision, as etcd does. Do so even if its events are still in
+	// memory (h.window). The check does not apply to a running watch.
 	if !w.started {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
@@ -178,8 +178,9 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory fills the chunk from the history of w's resource. It returns false if w's keys are not all in one
-// resource, or if the history cannot supply w's next revision.
+// readHistory adds w's next events to the result of [Stream.Next]. It takes them from the recent events cached for w's
+// resource (see [history]). It returns false if w's keys are not all in one resource, or if that cache cannot supply
+// w's next revision.
 func (s *Stream) readHistory(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)

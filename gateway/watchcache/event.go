@@ -29,7 +29,8 @@ type Event struct {
 	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
 	// event, wireWithPrev points to Event.wire.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the number of bytes that Hub.attachments has counted for this event. attachments.mu guards it.
+	// attached is the memory charged to Hub.attachments for this event and its previous value, in bytes. attachments.mu
+	// guards it.
 	attached int64
 }
 

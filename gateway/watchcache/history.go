@@ -6,11 +6,12 @@ import (
 	"sync/atomic"
 )
 
-// history holds the recent events of one resource, in order. These events stay available even when busier resources
-// push them out of the window.
+// history holds the recent events of one resource, in order. All resources share the [window], so a busy resource can
+// push another's events out of it. The history keeps those events available.
 type history struct {
 	maxEvents int
-	// total points to a shared counter: the size of all histories, objects and attached previous values.
+	// total points to resources.bytes, which all resources share. It counts the bytes of the histories, the cached
+	// objects, and the previous values that are attached to events.
 	total *atomic.Int64
 	// historyTotal points to a shared counter: the size of all histories.
 	historyTotal *atomic.Int64

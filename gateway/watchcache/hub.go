@@ -54,12 +54,12 @@ type Config struct {
 	HistoryEvents int
 	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
 	HistorySizes map[string]int
-	// MaxBytes limits the total size of all histories, cached objects, and previous values attached to events. Previous
-	// values take at most a quarter of MaxBytes. The default is 256 MiB. If the store is small, the hub keeps fewer
-	// events and previous values.
+	// MaxBytes limits the total size of the resources' event histories, the cached objects, and the previous values
+	// attached to events. The default is 256 MiB. Previous values take at most a quarter of it. If the store is small,
+	// the hub keeps fewer events and previous values.
 	MaxBytes int64
-	// MaxPendingEvents limits the number of events in a span's log. If a single revision has more events than that,
-	// watchers read the revision from the window instead. The default is 1024.
+	// MaxPendingEvents limits the events that are buffered for each watched key or range (see [span]). If one revision
+	// has more events than that, watchers read it from the hub's window of recent events instead. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -163,18 +163,20 @@ type Hub struct {
 	mu sync.Mutex
 	// pos is the hub's position in the window. All earlier events have been appended to the spans.
 	pos position
-	// appended is the last revision before Hub.pos. All events up to that revision have been appended to the spans.
+	// appended is the revision up to which the hub has appended all events to the logs of the watched ranges (see
+	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set while the hub has changed the spans but has not yet woken all of the affected streams.
+	// passing is set between the two halves of Hub.pass: the hub has updated the spans (the watched ranges), but has
+	// not finished waking their streams. Hub.fanned must not advance meanwhile.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
 	// previous remembers the previous values of keys, for PrevKv. It is updated only while previousWanted is
 	// positive.
 	previous previousValues
-	// logs[logsAt:] lists the spans whose event logs may be non-empty. No span is listed twice. dropOldLocked
-	// visits these spans.
+	// logs[logsAt:] is the queue of spans that dropOldLocked checks for old events. Every span that holds events is in
+	// the queue exactly once.
 	logs   []*span
 	logsAt int
 
@@ -184,7 +186,8 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting maps a stream to a revision. The stream is woken when Hub.fanned reaches that revision.
+	// waiting holds the revision that each stream waits for. The stream is woken once the hub has fanned out that
+	// revision to the watchers (see Hub.fanned).
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -197,7 +200,8 @@ type wakeUp struct {
 	minRevision int64 // a lower bound on the revisions of the new events
 }
 
-// NewHub returns a hub that accepts events. It panics if its metrics are already registered.
+// NewHub returns a hub that is ready for [Hub.Publish]. It panics if the hub's metrics are already registered with
+// cfg.Registerer.
 func NewHub(cfg Config) *Hub {
 	cfg = cfg.withDefaults()
 	h := &Hub{
@@ -239,11 +243,12 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// If the window has a new segment, wake the hub even if there are no watchers. Otherwise the hub's position would
-	// stay in an old segment. Each segment links to the next, so all later segments would stay in memory.
+	// Wake the hub if there are watchers, or if the window of recent events has grown by a segment. The second case
+	// frees memory. The segments form a linked list, so a sleeping hub keeps alive every segment from its position
+	// (h.pos) on.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
-	// revision. So either Add sees the batch, or the check of h.watchers below sees the new watcher.
+	// revision. So either Add sees the batch, or the check below sees the new watcher.
 	if extended || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
@@ -430,8 +435,8 @@ func (h *Hub) skipToTailLocked() {
 	}
 }
 
-// pass appends the next events to the spans and wakes their watchers. It reports whether more
-// events are waiting. It runs on the hub's goroutine.
+// pass appends the next events to the log of each watched key range (see [span]), and wakes the watchers of those
+// ranges. It reports whether more events are waiting. It runs on the hub's goroutine.
 func (h *Hub) pass() (more bool) {
 	h.recent.update(h.source.Bytes())
 	more = h.advance()
@@ -440,8 +445,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance is the first half of Hub.pass. It appends new events to the spans' logs. It also records in h.wakeUps
-// the wake-ups that the second half, wakeStreams, will deliver.
+// advance appends new events to the log of each watched key or range ([span]), and reports whether more events are
+// waiting. It records the watchers to wake in h.wakeUps. Hub.pass then calls wakeStreams to wake them.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -458,7 +463,8 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams is the second half of Hub.pass. It wakes the streams, and then advances h.fanned.
+// wakeStreams delivers the wake-ups that [Hub.advance] has recorded. It then raises h.fanned to the last appended
+// revision.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -471,8 +477,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have advanced during the wake-ups, because Hub.join skips events while nothing is watched. No live
-	// watcher needs the skipped events, so they count as fanned out.
+	// h.appended may have grown during the wake-ups, because Hub.join skips events while nothing is watched. No live
+	// watcher needs the skipped events, so it is safe to advance h.fanned past them.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -481,9 +487,9 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the threshold for the OnFanOut callbacks: they run only if a pass wakes at least this many watchers. The
-// callbacks let streams combine their responses into fewer socket writes. With fewer watchers, combining is not worth
-// its cost.
+// minFanOut is the threshold for the streams' OnFanOut callbacks. They run only if [Hub.pass] is about to wake at least
+// this many watchers. The callbacks let streams combine their responses into fewer socket writes. With fewer watchers,
+// combining is not worth its cost.
 const minFanOut = 8
 
 // announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes
@@ -505,8 +511,8 @@ func (h *Hub) announce() {
 	}
 }
 
-// appendLocked appends new events from the window to the spans that contain their keys. It stops after about
-// passEvents events.
+// appendLocked reads new events from the window, and appends each to the log of every [span] (watched key or range)
+// that contains its key. It stops after about passEvents events.
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
 	for n := 0; n < passEvents; {
@@ -553,14 +559,14 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// This pass wrote to len(h.touched) logs, so trim slightly more logs than that. Trimming then keeps up with
-	// writing, and no log keeps old events in memory for long.
+	// Trim slightly more logs than this pass has appended to, so that trimming keeps up with appending. No log then
+	// keeps old events in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked visits the logs of up to n spans, round-robin. From each log it drops the events that have left the
-// window.
+// dropOldLocked trims the event logs of up to n spans, round-robin. It drops the events that are no longer in h.window,
+// the hub's buffer of recent events.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -578,8 +584,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked recovers after the window has dropped events that the hub had not read yet. It ends all spans, so their
-// watchers must catch up by themselves.
+// overrunLocked handles an overrun: the [window] has dropped events before the hub could read them. It ends every
+// [span] (a watched key or range). The watchers of those spans must then catch up by themselves.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {

@@ -10,7 +10,8 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// fillLargeDelivery fills d with w's next revision, which is too large for memory. It sets d.Large and adds no events.
+// fillLargeDelivery marks d as a Large delivery of w's next revision. That revision's events do not fit in memory, so d
+// holds none of them. [Stream.ReadLarge] reads them from the store.
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)

@@ -9,8 +9,10 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that scales with the store's size. It applies separately to the window, to the sum of
-// all histories, and to the previous values.
+// recentLimit is a memory limit that scales with the store's size. Each of the following is limited separately:
+//   - the recent events of all keys ([window])
+//   - the recent events that are kept per resource, summed over all resources ([history])
+//   - the values that are kept for PrevKv ([previousValues], [attachments])
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.

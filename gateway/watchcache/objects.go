@@ -122,8 +122,9 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.history.end.Load() - o.next
 }
 
-// applyEventsLocked applies the history's new events to the tree. ok is false if there is no tree, or if the tree had
-// to be dropped.
+// applyEventsLocked brings o.tree up to date by applying the new events in o.history. It drops the tree if some of
+// these events are no longer available, or if the tree outgrows o.maxBytes. ok reports whether a tree exists
+// afterwards.
 func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
@@ -194,7 +195,7 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 }
 
 // get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot answer.
-// REQUIRES: revision is published.
+// REQUIRES: revision is at most window.published.
 func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool) {
 	if !o.isLoaded() {
 		return nil, false

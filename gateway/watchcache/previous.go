@@ -65,7 +65,8 @@ type attachments struct {
 	recent   *recentLimit
 	// bytes is the memory of the attachments, including the events that they pin.
 	bytes atomic.Int64
-	// total points to a shared counter: the size of all histories, objects and attached previous values.
+	// total points to resources.bytes, which counts the memory of the attached values together with that of the
+	// resources' cached events and objects.
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
@@ -99,8 +100,8 @@ func (a *attachments) setFull(e *Event, full []byte) {
 	a.countLocked(e, int64(len(full)))
 }
 
-// countLocked records that e's attachment takes n bytes, and evicts older attachments while the limit is
-// exceeded.
+// countLocked records that the previous value attached to e takes n bytes. It then drops the previous values of older
+// events until the total is within the limit.
 func (a *attachments) countLocked(e *Event, n int64) {
 	if e.attached == 0 {
 		a.events = append(a.events, e)

@@ -99,9 +99,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The revision that the watchers have reached cannot be reported. Either the stream has no watchers, or a
-		// watcher was added after the request and starts above that revision. If a later progress request is pending,
-		// try to answer that one.
+		// Drop this progress request, and try the later one if there is one. Either the stream has no watchers, or a
+		// watcher added after the request starts above the revision that would be reported.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

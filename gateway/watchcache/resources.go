@@ -89,8 +89,10 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision at which every new history starts: the history covers the revisions above origin.
-	// Invariant: a resource without a history has no events above origin.
+	// origin is the starting revision for the event history of a newly cached resource. That history covers the
+	// revisions above origin.
+	//
+	// Invariant: a resource that has no history yet has had no events above origin.
 	origin int64
 	// created counts the resources that were created.
 	created int64
@@ -130,10 +132,10 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// If getOrCreate returns nil, the publisher skips the event. That is safe only if the resource does not exist and
-	// cannot be created. Otherwise its history would seem complete but lack the event. Another goroutine may create the
-	// resource at any time, so the lookup and the maxResources check must use the same version of the map. Both are
-	// repeated under the lock.
+	// Use one version of the map for both the lookup and the maxResources check, here and again under the lock.
+	// Otherwise another goroutine could create the resource between the two, and getOrCreate could return nil for a
+	// resource that exists. The publisher would then skip the event, and the resource's history would have an
+	// undetected gap.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -238,9 +240,9 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all). The other histories add up to at most limit/2, and
-		// the total exceeds limit, so the halved histories held at least limit/2. Each round thus frees about limit/4,
-		// so rounds are rare.
+		// Halve every history that is larger than limit/2/len(all). The total exceeds limit, and the smaller histories
+		// add up to at most limit/2, so the larger ones hold at least limit/2. Each round thus frees about limit/4 or
+		// more, which keeps rounds rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {

@@ -20,9 +20,10 @@ type span struct {
 	// mu guards the fields below, and Watcher.place. It may be taken while Hub.mu is held. No other lock is taken while
 	// mu is held.
 	mu sync.Mutex
-	// log[head:] are the retained events. Each has a sequence number: base, base+1 and so on.
+	// log[head:] holds the retained events. Their sequence numbers are base, base+1 and so on.
 	//
-	// An event is dropped when all watchers have read it, when it leaves the window, or when the log is too long.
+	// An event is dropped once all watchers have read it, or once it leaves the hub's [window] of recent events. The
+	// oldest events are also dropped when the log has more than maxEvents.
 	log  []*Event
 	head int
 	base int64
@@ -62,8 +63,8 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves the events of the hub's current pass to the log, and returns the watchers that were idle until
-// now. The hub's goroutine calls it with Hub.mu held.
+// flush moves the new events in sp.fresh to the span's log. It returns the watchers that were idle, because they now
+// have events to read. The hub's goroutine calls flush with Hub.mu held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -44,8 +44,8 @@ type Watcher struct {
 	span *span
 	// started is set once the watcher's start revision has been accepted as not compacted.
 	started bool
-	// idle is set if the watcher has read its span's whole log. While the watcher is in the stream's inbox, idle
-	// may still be set although the log has new events.
+	// idle is set when the watcher has read all events in span.log. New events do not clear it at once. The hub adds
+	// the watcher to Stream.inbox, and idle stays set until the stream takes the watcher from there.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -137,8 +137,8 @@ type Stream struct {
 	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
 	// request is pending.
 	minProgress int64
-	// lastRequested is the revision of the newest progress request. If it is above minProgress, that request may need
-	// an answer of its own.
+	// lastRequested is like minProgress, but for the newest progress request. That request stays pending if the answer
+	// to an earlier one reports a revision below lastRequested.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -180,7 +180,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether Next has another watcher to serve in its current cycle, and that watcher has caught up.
+// InCycle reports whether Next has more watchers to serve in its current cycle (see [Stream]). It returns false if the
+// next of them is still catching up.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.
@@ -400,8 +401,8 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle starts the next cycle and reports whether the cycle has work. Without work, the stream sleeps until the
-// hub wakes it.
+// beginCycle starts the next cycle, in which each watcher is served at most once. It reports whether there is any
+// watcher to serve. If there is none, the stream sleeps until the hub wakes it.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -409,7 +410,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Hold a watcher back if it has reached the barrier, or if it waits for the events of a bulk delete.
+		// Defer a watcher to the next cycle if it has reached s.barrier and must wait for the others. Also defer it if
+		// it waits for the events of a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

@@ -22,7 +22,8 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// If this path is cached again, its new history must start after the events that are dropped here.
+		// The resource may be cached again later. Its new history will lack the events dropped here, so it must start
+		// after them.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.clear()
 	}

@@ -114,8 +114,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent is a second size limit, which may be lower than maxBytes. This limit never evicts an event that the
-	// hub has yet to read.
+	// recent is a soft size limit that scales with the store's size. Unlike maxBytes, it evicts only events that the
+	// hub has already read.
 	recent *recentLimit
 	// fanned points to Hub.fanned. The hub has read all events up to that revision.
 	fanned *atomic.Int64
@@ -186,7 +186,8 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return extended
 }
 
-// limit returns the size above which the window drops events that the hub has already read.
+// limit returns the window's soft size limit. Above it, the window drops old events, but only those that the hub has
+// read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
@@ -219,7 +220,7 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds the size and number of b's loaded events to the window's totals. It does nothing if b is no longer
+// grow adds the loaded events of bulk delete b to the window's byte and event totals. It does nothing if b is no longer
 // in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()

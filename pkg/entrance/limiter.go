@@ -18,8 +18,8 @@ const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
 type Config struct {
-	// MaxOpen limits the number of connections. MaxPending limits the number of pending connections. One address may
-	// use three quarters of each limit.
+	// MaxOpen limits the number of connections. MaxPending limits the number of connections whose protocol is not known
+	// yet. One address may use three quarters of each limit.
 	MaxOpen, MaxPending int
 	Clock               clock.Clock
 	Logger              *slog.Logger

@@ -26,8 +26,10 @@ const (
 	holdMillis = 8
 )
 
-// KeepAwake keeps one of the Go runtime's Ps (logical processors) in a system call whenever the server's load is
-// moderate. It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
+// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from sleeping (see the package comment). To do
+// so, it holds one P (logical processor) in a system call while the server's load is moderate.
+//
+// KeepAwake runs until ctx ends. writeCount must return the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
 	keepAwake(ctx, c, writeCount, CPUTime, hold)
 }

@@ -42,8 +42,8 @@ const (
 	ReadPointRequested
 	// ReadPointReceived is when the sequencer's answer, the read point, arrives.
 	ReadPointReceived
-	// Ready marks the moment at which the local state reaches the revision that the sequencer returned. This step
-	// applies to forwarded requests as well as to reads.
+	// Ready is when this member has caught up with the revision that a request needs. For a read, that is the read
+	// point. For a forwarded request, it is the revision in the answer.
 	Ready
 	Reading
 	Read

@@ -23,8 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid position in the audit log")
 
-// Outbox answers another member's call of Config.Fetch. The answer holds a new cursor, followed by the requests that
-// come after the given cursor. The answer omits the requests that this member has copied from other members.
+// Outbox returns the audited requests after the given cursor, prefixed with a new cursor. Other members call it through
+// [Config.Fetch] to copy these requests. It omits the requests that this member has itself copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -120,7 +120,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the result of Outbox. It skips a request if this member keeps no history for its key.
+// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips the requests that this
+// member's history does not cover.
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -77,7 +77,8 @@ type Log struct {
 	warned  throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
-	// floor is a Unix time in minutes. Older requests may have been deleted for lack of room.
+	// floor is the cutoff for deleting requests when the log is full, as a Unix time in minutes. Requests that ended
+	// before it may be missing.
 	floor atomic.Int64
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64
@@ -166,7 +167,7 @@ func (l *Log) do(fn func() error) error {
 	return l.fuse.Do(fn)
 }
 
-// Add queues r without blocking. It ignores r if r ended before the history of its key begins (Config.Horizon).
+// Add queues r without blocking. It ignores a request that is older than the history of its key (see Config.Horizon).
 func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return

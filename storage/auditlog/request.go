@@ -43,8 +43,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request is known to have written the object's version at Revision. The evidence is that
-	// the request expected the object at one revision, and the response shows the object at a different revision.
+	// Wrote is set if this request is known to have written the object at Revision. That is known for an update that
+	// specified a resourceVersion and got a different one in the response.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`

@@ -28,8 +28,8 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members have signing keys. After HaveTokenKeys has returned true, a member
-	// cannot rejoin the cluster if it runs an older release that lacks signing keys.
+	// HaveTokenKeys reports whether all members support per-member signing keys. Once it has returned true, a member
+	// that runs a release without this support cannot rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
@@ -69,8 +69,8 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is the last time at which this process saw versionShared in use, in Unix nanoseconds on this
-	// member's clock. It is 0 if the process has never seen that version in use.
+	// lastSharedAt is when this process last found the cluster still using the old token format, versionShared. It is
+	// in Unix nanoseconds on this member's clock, or 0 for never.
 	lastSharedAt atomic.Int64
 	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
 	member, processID uint64
@@ -80,7 +80,8 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the secret from the auth table that was used to sign the token.
+	// secret is the auth table's secret at the time the token was verified. The token is rejected if the secret has
+	// changed since.
 	secret string
 	user   string
 	// version is the token's format.

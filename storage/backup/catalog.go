@@ -170,8 +170,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that reach or pass the next backup's revision. Prune may have removed the segments before
-		// them, so a gap there does not mean that changes were lost.
+		// Consider only the segments that end before the next backup's revision. Prune may have left a gap before the
+		// other segments, so a gap there does not mean that changes were lost.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

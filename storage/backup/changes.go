@@ -132,7 +132,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the version with revision rev still exists. rev is at or before ChangesHead.After.
+// AddKept records that the version at revision rev still exists. rev is at or before ChangesHead.After. Only a change
+// set with a gap lists such older versions (see [ChangesHead.Gap]).
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	w.revision(rev)

@@ -74,8 +74,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the next revision that was written with ChangesWriter.AddKept. Each such revision identifies a
-// version that predates the change set and still exists. If no revisions are left, ok is false.
+// NextKept returns the revision of the next kept version: a version that is older than the change set and still exists
+// (see [ChangesWriter.AddKept]). ok is false if there are no more.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err
@@ -85,8 +85,8 @@ func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	return rev, r.err == nil, r.err
 }
 
-// Versions calls fn for every change, in revision order, and then checks the end of the set. The
-// version is valid only during the call.
+// Versions calls fn for every change, in revision order. It then verifies the change set's checksum. v is valid only
+// until fn returns.
 func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error) error {
 	var v mvcc.Version
 	for ; r.err == nil && r.kind == kindKept; r.advance() {

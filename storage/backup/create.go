@@ -72,8 +72,8 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// Store a new file under the current generation, which is the ID of the previous backup. Prune does not remove
-	// files of that generation.
+	// A new file belongs to the current generation, which is named after the previous backup's ID. [Repository.Prune]
+	// keeps the files of the current generation, even if no manifest lists them yet.
 	return c.Previous.ID
 }
 
@@ -252,9 +252,9 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// A Prune may still be running. It keeps the files of the newest backup that it has seen. If that backup is
-	// c.Previous, the files that m reuses from c.Previous are safe. If another backup was added after c.Previous,
-	// the Prune may remove those files, so fail.
+	// Fail if another backup was added after c.Previous. A Prune may still be running. It always keeps the files of the
+	// newest backup that it has seen. If that backup is not c.Previous, the Prune may remove files that m shares with
+	// c.Previous.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

@@ -61,8 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// Do not trust Stat for a manifest or for REPOSITORY. Prune would delete the backup's files, or a writer
-			// would replace REPOSITORY.
+			// The file was listed, but Stat cannot find it. If it is a manifest or the REPOSITORY file, report it
+			// anyway. If a manifest were wrongly omitted, Prune would delete the files of that backup. If REPOSITORY
+			// were wrongly omitted, a writer would replace it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

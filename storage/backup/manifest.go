@@ -52,7 +52,8 @@ type Manifest struct {
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line names the history that the backup belongs to. Older releases omit Line, Mark and MemberTime.
+	// Line is the name of the backup's [Line], which is one unbroken history of a cluster. Older releases omit the
+	// fields Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
 	// Mark identifies the backup's revision within the history given by the Line field.
 	Mark Mark `json:"mark,omitzero"`
@@ -140,7 +141,8 @@ const (
 	generationSeparator = "_"
 )
 
-// incrementPrefix is the prefix of an increment's name. The rest of the name is random.
+// incrementPrefix begins the name of each file in [Manifest.Increments], the changes since the checkpoint. The rest of
+// the name is random.
 const incrementPrefix = "increment-"
 
 // object returns the file's name in the repository. The first two digits of the checksum name a

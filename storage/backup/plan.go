@@ -61,7 +61,8 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	return c.Newest("")
 }
 
-// lines returns the line with the given name, or all lines if name is empty.
+// lines returns the [Line] (one unbroken history of a cluster) with the given name. It returns all lines if name is
+// empty.
 func (c *Catalog) lines(name string) ([]*Line, error) {
 	if len(c.Lines) == 0 {
 		return nil, fmt.Errorf("repository %s has no backups", c.repository)
@@ -96,9 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the newest point in the given backup lines. Normally that is the end of the Line that has the
-// newest backup. If another Line reaches a later state of the same cluster, newestEnd returns the end of that Line
-// instead.
+// newestEnd returns the end of the [Line] that reaches the newest state. Normally this is the Line with the newest
+// backup. But another Line wins if it reaches a later state of the same cluster.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -128,12 +128,14 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e is an older state of the same cluster as other.
-// REQUIRES: e's line comes after other's line in Catalog.Lines.
+// isBehind reports whether e and other belong to the same cluster, and e is the older state.
+// REQUIRES: the [Line] of e comes after the Line of other in Catalog.Lines.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone does not prove that e is older, because a restore also lowers a cluster's revision. So
-	// compare the times too. The exception is an unconfirmed backup without later segments: its data may be older than
-	// its time suggests.
+	// e must be older by both revision and time. A lower revision alone proves nothing, because a restore also lowers a
+	// cluster's revision.
+	//
+	// Ignore the time if e is an Unconfirmed backup with no segments after it. Even a recent backup of that kind may
+	// hold stale data.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -168,11 +170,11 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 		"see \"pebbledash backup list\"", strings.Join(names, " and "))
 }
 
-// lineAt returns the plan that restores the given moment from l's backups and segments, or nil if l does not cover the
-// moment.
+// lineAt returns a plan that restores the state at the given time or revision. The plan uses only the backups and
+// segments of the [Line] l. lineAt returns nil if they do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// If the clock has jumped, at.Time may lie between more than one pair of consecutive steps. Choose the pair
-	// whose times are closest together.
+	// Find the two consecutive steps (backups or segments) that enclose the moment. After a clock jump, several pairs
+	// may enclose at.Time. In that case, choose the pair with the shortest interval.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -204,19 +206,18 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for detecting a clock jump. A gap of at most minJump between two consecutive steps
-// never counts as a jump.
+// minJump is the threshold for detecting a clock jump. Only a longer interval between two consecutive steps (backups or
+// segments) can count as a jump.
 const minJump = time.Minute
 
-// jumpsOver reports whether a clock jump between step i and the next step skipped the time t.
+// jumpsOver reports whether the clock jumped past time t between steps i and i+1.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// Assume that the clock jumped if another step's time lies between the times of steps i and i+1, and is on the
-	// wrong side of t. That is the case for an earlier step with a time after t, and for a later step with a time
-	// before t.
+	// A long gap alone does not prove a jump. Also require a step whose time is in the gap, but on the wrong side of t:
+	// an earlier step in (t, to), or a later step in (from, t).
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -260,8 +261,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Use a segment only if it continues from the revision reached so far. A segment that begins after that
-		// revision can be skipped, because a longer segment from a second writer covers its changes.
+		// Skip a segment that would leave a gap after p.Revision. Its changes are not lost: a second writer has stored
+		// a longer segment that includes them.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

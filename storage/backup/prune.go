@@ -101,7 +101,8 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	return c, stored, lock, nil
 }
 
-// isCurrent reports whether an object in files/ belongs to a generation that new backups may use.
+// isCurrent reports whether the named object in files/ was written since the newest backup, judging by the
+// [File.Generation] in its name. Prune keeps such an object, because a new backup may use it.
 func (c *Catalog) isCurrent(name string) bool {
 	_, generation, ok := strings.Cut(name, generationSeparator)
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
@@ -116,9 +117,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A manifest that looks damaged may be intact: reading it may require another encryption key or a newer
-		// release. The time of its backup is unknown, so the backup may be dropped only if both conditions hold:
-		//   - The rule sets no field other than Last.
+		// An unreadable manifest may be intact, and only need another encryption key or a newer release. Its backup's
+		// time is unknown, so the rule might select that backup. Refuse to prune unless both conditions hold:
+		//   - The rule keeps backups by count alone: it sets only Last.
 		//   - At least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
@@ -141,11 +142,12 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 
 // unneededSegments returns the segments that Prune may remove. kept is the map that Retention.keeps returned.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// Start with the orphans: the segments whose Line has no backup. No restore can use them, because a restore
-	// replays only the segments after a backup, and any future backup will be newer than the orphans.
+	// The orphans are never needed. They are the segments of a cluster history (a [Line]) that has no backup left. A
+	// restore replays only the segments that follow a backup, and any future backup will be newer than the orphans.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup whose later segments must be kept. The segments before that backup are unneeded.
+		// Find the oldest backup that is kept together with its segments. A restore replays only the segments after its
+		// backup, so the earlier segments are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

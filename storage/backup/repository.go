@@ -172,8 +172,8 @@ func (r *Repository) initialize(ctx context.Context) error {
 		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): choose an empty directory or prefix", top)}
 	})
 	if hasLabel && err == nil {
-		// Another writer has just created the file, or the store wrongly reported it as missing. Overwriting the
-		// file could change the repository's key.
+		// The REPOSITORY file exists after all: another writer has just created it, or the store wrongly reported it as
+		// missing. Do not overwrite it, because that could change the repository's encryption key.
 		return r.readLabel(ctx)
 	}
 	l := label{Format: plainFormat}

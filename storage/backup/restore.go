@@ -103,7 +103,7 @@ type Restore struct {
 	leasesSum uint32
 }
 
-// Run advances the checkpoint in rs.DB to the point in time that the plan restores.
+// Run brings the database checkpoint in rs.DB forward to the plan's target point in time.
 func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
@@ -219,8 +219,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Find the change set's checksum for from.Revision. If it differs from the restored state's checksum (from.Sum),
-	// the change set belongs to another history.
+	// Check that the changes come from the same cluster history as the restored state. Their checksum at from.Revision
+	// must equal from.Sum.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

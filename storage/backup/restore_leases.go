@@ -12,13 +12,14 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases that change sets have mentioned or dropped. It is cleared before each increment. If a
-	// restored key's lease is missing from leaseSet.live, the restore looks here. A lease can be missing for three
-	// reasons:
-	//   - The moment to restore is inside a segment.
+	// fallback supplies the lease of a restored key if that lease is missing from leaseSet.live. It holds the leases
+	// that the change sets have mentioned or dropped. It is cleared before each incremental backup is applied.
+	//
+	// A lease can be missing from leaseSet.live for three reasons:
+	//   - The restore stops in the middle of a [Segment].
 	//   - The lease was revoked while the last change set was being read.
-	//   - The restore missed the lease's grant. This can happen if the members' clocks differ, because segments
-	//     that end at the same revision are ordered by time.
+	//   - The restore missed the lease's grant. This can happen if the members' clocks differ, because
+	//     segments that end at the same revision are ordered by time.
 	fallback map[int64]mvcc.Lease
 }
 

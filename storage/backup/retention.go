@@ -8,18 +8,18 @@ import (
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it. Prune always keeps the
 // newest backup, and the backup that "restore latest" would use.
 type Retention struct {
-	// Last is the number of newest backups to keep. Every moment since the oldest of them also stays restorable.
+	// Last is the number of recent backups to keep. Prune also keeps the data needed to restore to any point after the
+	// oldest of them.
 	Last int
-	// Within is the length of a period that ends at the newest backup. Every moment since the start of that period
-	// stays restorable.
+	// Within keeps every moment of a recent period restorable. The period has this length, and ends at the newest
+	// backup.
 	Within time.Duration
 	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup are not
 	// counted. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is a lower bound on the expected time between two backups. nextSteadyTime applies it only to
-// backups without a schedule.
+// minInterval is a lower bound on the expected time between unscheduled backups (see nextSteadyTime).
 const minInterval = time.Hour
 
 // nextSteadyTime returns the SteadyTime and the Interval of a backup that is added now.
@@ -76,8 +76,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Even if windowStart belongs to another Line, "backup follow" may have added segments to l that are newer than
-		// windowStart. In that case, keep the backup that these segments build on.
+		// If l has segments newer than windowStart, keep the backup that they build on: l's last backup before
+		// windowStart. "backup follow" can add such segments to l even though windowStart belongs to another [Line].
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -15,7 +15,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Segment is a change set that "backup follow" has stored between backups. Its ChangesHead.Gap is never set.
+// Segment is a file of changes that "backup follow" has stored between backups. It holds every change in its revision
+// range: [ChangesHead.Gap] is never set.
 type Segment struct {
 	Line string
 	// After, To and Time are copied from the segment's ChangesHead.
@@ -53,8 +54,8 @@ func isLine(name string) bool {
 	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
 }
 
-// Segments returns the segments of a line, sorted by To and then by Time. If line is empty, it returns the
-// segments of all lines.
+// Segments returns the segments of the named line (one unbroken history of a cluster), sorted by To and then by Time.
+// An empty name selects all lines.
 func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
 	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
 		if s, ok := parseSegment(name, size); ok {

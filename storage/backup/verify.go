@@ -21,7 +21,7 @@ type Verified struct {
 	Hash uint32
 	// EqualsMember is true if the restored backup has the hash that the member reported.
 	EqualsMember bool
-	// EqualsChanges is true if the previous backup, with its segments replayed on top, has the same hash as this
+	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
 	// backup.
 	EqualsChanges bool
 	// Segments is the number of segments that were applied. Reached is the revision after the last segment.
@@ -34,8 +34,8 @@ type Verified struct {
 	Err error
 }
 
-// Check describes one unit of verification: a backup, and the segments that follow it up to the next backup
-// or hole.
+// Check describes one unit of verification: a backup and the segments that follow it. The segments end at the next
+// backup, or at a [Hole] (a range of missing revisions).
 type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
@@ -135,8 +135,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole records the hole h as damage in v, unless a compaction caused the hole and a backup follows the hole. If
-// checkHole cannot tell whether the hole is damage, it returns an error.
+// checkHole adds h to v.Damage, unless the hole is harmless. A [Hole] is harmless if a compaction caused it and there
+// is a later backup. checkHole returns an error if it cannot read the segment that would show the hole's cause.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -37,7 +37,8 @@ const (
 	// minBranch is the minimum number of elements in a branch page.
 	minBranch = 2
 
-	// maxWaste limits a leaf's unused space to the fraction 1/maxWaste. The last leaf of a tree is exempt.
+	// maxWaste decides when a leaf is full enough to close: at most 1/maxWaste of its space may be unused. The last
+	// leaf of a tree is exempt.
 	maxWaste = 16
 )
 
@@ -84,8 +85,8 @@ type Writer struct {
 
 	// planned is the page at which the tree of bucket names must begin (Layout.namesPage). It is 0 during Plan.
 	planned uint64
-	// names is the tree of bucket names, and rows is the current bucket's tree. Writer.name holds the current
-	// bucket's name.
+	// names is the top-level tree, which lists the buckets by name. rows is the tree of the bucket that is being
+	// written, and name is that bucket's name.
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -144,8 +145,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// full is the minimum number of elements in a full branch page. It is one less than the number that fits,
-	// because push moves the last element of a full branch to the next page.
+	// Reserve the branch pages, level by level. full is the minimum number of elements in a full branch page. It is one
+	// less than the page's capacity, because push moves the last element of a full page to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -263,8 +264,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the remaining pages of t, resets t, and returns its root page. If unused pages remain before
-// endPage, they become overflow pages of the root.
+// finish writes the remaining pages of t, resets t, and returns its root page. If the tree would end before endPage,
+// the root is padded with overflow pages up to endPage.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -381,8 +382,7 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes zeros from the end of the caller's data to the start of page w.next. The data begins at the given
-// page, and is size bytes long.
+// pad writes zeros up to the start of page w.next. The caller has just written size bytes, starting at the given page.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

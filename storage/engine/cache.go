@@ -39,8 +39,7 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
 	sizeBeforeHold int64
-	// unreserve releases the space that limitLocked last reserved. limitLocked shrinks the cache by reserving space in
-	// it.
+	// unreserve releases the space that limitLocked last reserved to shrink the cache.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64

@@ -76,8 +76,8 @@ func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	}
 }
 
-// Get returns the value of a key, or ErrNotFound. The value is valid until closer is closed. Get waits while the key's
-// row is being replaced.
+// Get returns the value of a key, or ErrNotFound. The value is valid until closer is closed. If [Replace] is running on
+// a range that contains the key, Get waits for it to finish.
 func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	for {
 		before := d.replaceState.Load()

@@ -53,11 +53,12 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, but is for errors that Pebble itself treats as fatal. Unlike fail, it also stops the deletion of
-// files. Otherwise a running LSM compaction could delete tables that Pebble needs after a restart: the compaction may
-// record its result in a manifest that Pebble will never read, and then delete its input tables.
+// abort reports an error that Pebble itself treats as fatal. It is like fail, but also stops the deletion of files.
 //
-// The fail method allows deletions, so that Pebble can remove partly written tables from a full disk.
+// Deletions are unsafe after such an error. A running LSM compaction may record its result in a manifest that Pebble
+// will never read, and then delete its input tables. Pebble needs those tables after a restart.
+//
+// In contrast, fail allows deletions, so that Pebble can remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {
 	fs.aborted.Store(true)
 	fs.fail(err)

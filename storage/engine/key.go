@@ -25,8 +25,8 @@ import (
 // MaxSuffix is the maximum number of bytes that a version adds to a prefix, including the 0x00.
 const MaxSuffix = 14
 
-// AppendPrefix terminates the prefix in key. The result is a key without a version, which sorts
-// before every version of that prefix.
+// AppendPrefix turns key into an engine key without a version, by appending the 0x00 terminator. The result sorts
+// before every version of the same key.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }
 
 // AppendVersion terminates the prefix in key and adds a version. REQUIRES: main > 0, 0 <= sub < 1<<32.

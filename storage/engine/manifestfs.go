@@ -29,8 +29,8 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once the database is open. From then on, the manifest is read only for checkpoints, which need its
-	// real length.
+	// opened is set once the database is open. From then on, the manifest is not shortened: only checkpoints read it,
+	// and they need its real length.
 	opened atomic.Bool
 }
 

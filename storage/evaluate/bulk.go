@@ -32,7 +32,7 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// The embedded Selected holds the count. Its field At is 0 until the keys have been counted.
+	// Selected holds the count and its revision, At. At is 0 until the keys have been counted.
 	mvcc.Selected
 	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int
@@ -95,8 +95,9 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether Count had to skip a selection because of mvcc.ErrUnsettled. ctx must be the context
-// that was passed to Count, and counts must be the result of that call.
+// Unsettled reports whether [UncountedError.Count] left some of the request's keys uncounted. That happens if a store
+// is applying a large write or a compaction ([mvcc.ErrUnsettled]). ctx and counts must be the argument and the result
+// of the same call of Count.
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
@@ -112,8 +113,9 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the initial limit on the changes that request.recount examines to update a key count (see
-	// recountLimit). If there are more changes than the limit, the caller must count the keys again.
+	// maxRecounted limits the work of request.recount, which updates an earlier count of keys by examining the changes
+	// since then. If there are more changes than this, the caller must count the keys again. The limit grows after
+	// repeated attempts (see recountLimit).
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
@@ -169,8 +171,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst looks for the transaction's DeleteRange ops that still need a key count. If it finds any, it returns a
-// single *UncountedError that covers all of them.
+// countFirst returns an [*UncountedError] if the keys of any DeleteRange in the transaction must be counted before the
+// transaction can run. The one error covers all such ranges.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -214,8 +216,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk deletes a selection in bulk and returns its number of keys. It returns an *UncountedError
-// if that number is unknown.
+// deleteBulk deletes the keys that sel matches with bulk deletes, and returns how many there are. The keys must have
+// been counted beforehand. If the count is unknown, deleteBulk deletes nothing and returns an [*UncountedError].
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.countAll(sel)
 	if err != nil {
@@ -231,8 +233,9 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll splits sel into one part per store. It returns the parts whose keys must still be counted. It also returns a
-// BulkDelete for each remaining part that has any keys, in key order.
+// countAll looks up how many keys sel matches in each store, using the counts from earlier attempts at the request.
+// need lists the stores whose keys the caller must still count. found holds a BulkDelete for each other store that has
+// matching keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -254,8 +257,9 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount sets c's key count. It takes the count from an earlier attempt at the request, and adjusts it for
-// the changes made since. If recount returns false, the caller must count the keys first.
+// recount fills in c's key count without scanning all the keys. It starts from the count of an earlier attempt at the
+// request, and adjusts it for the changes made since. ok is false if there is no such count, or if it cannot be brought
+// up to date. The keys must then be counted from scratch.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

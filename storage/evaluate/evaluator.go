@@ -39,12 +39,12 @@ type Config struct {
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction that core has applied on this member. If Compacted is nil,
-	// the state's compacted revision is used.
+	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
+	// Compacted is nil, the state's compacted revision is used.
 	//
-	// NB: a compaction takes effect some time after core has applied it. Compacted must return the compaction's
-	// revision even before the compaction takes effect. Otherwise evaluation could log a second compaction at a lower
-	// revision, and no replica could apply that entry.
+	// NB: there is a delay between applying a compaction and its taking effect. Compacted must already return the new
+	// revision during that delay. Otherwise a second compaction at a lower revision could be logged, and no replica
+	// could apply it.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -59,8 +59,9 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves a specific revision for a Mirror. The revision must exceed all earlier revisions. NextAt is
-	// set only for a MultiGroup, because a Mirror involves all groups.
+	// NextAt reserves the given revision, so that a [Mirror] can replay another cluster's change at its original
+	// revision. The revision must exceed all earlier revisions. Only a [MultiGroup] has NextAt, because a Mirror
+	// involves all groups.
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -72,8 +73,9 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed is the maximum number of keys that a request deletes one by one, or 0 for no limit. For more keys, Do
-	// returns an *UncountedError.
+	// Listed limits how many keys a request may delete one by one. 0 means no limit. Above the limit, Do returns an
+	// [*UncountedError]. The caller then counts the keys and retries the request, which deletes them in bulk (see
+	// bulk.go).
 	Listed int
 }
 
@@ -169,8 +171,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group must join a lease before it attaches keys to the lease, and joining requires a MultiGroup. If the
-		// group has already joined, the lease is known to exist.
+		// A group can attach keys to a lease only after it has joined the lease (see Leases.Groups). Joining requires a
+		// [MultiGroup]. A joined lease is known to exist, so it needs no further check.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -224,8 +226,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It has nothing to do, because mayRevoke refuses any lease that might have keys outside the
-// core group.
+// revoked implements scope. It does nothing, because an Evaluator revokes only leases that no group other than core has
+// joined (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements scope.

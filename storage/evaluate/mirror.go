@@ -19,12 +19,12 @@ var (
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
-// Mirror replays the changes of a source cluster at their original revisions. The changes are not evaluated again: each
-// one is just assigned to its group.
+// Mirror is a request that copies changes from a source cluster, at their original revisions. The changes are not
+// evaluated again. Each one is just assigned to its raft group.
 //
-// A Mirror is atomic. Its fields take effect in the order in which they are declared.
+// The request is atomic. It applies Grants, Revisions, Revokes and Compact, in that order.
 //
-// Revisions that already exist are skipped. So it is safe to resend them, even if they are batched differently.
+// Revisions that already exist are skipped, so it is safe to resend them, even in different batches.
 type Mirror struct {
 	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
 	After int64
@@ -194,8 +194,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves the mirrored revisions with Config.NextAt. A reserved revision is not published
-// until it is applied.
+// reserveMirroredRevisions reserves the revision of a [Mirror]'s first change, if any, and the Mirror's final revision.
+// A reserved revision is not published until it is applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

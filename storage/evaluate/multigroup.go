@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease to the groups that have joined it. It has an entry only if this batch has changed the lease's
-	// set of groups. An entry takes precedence over Leases.Groups.
+	// joined maps a lease to the groups, other than core, that may attach keys to it. It holds only the leases whose
+	// groups this batch has changed. For those leases, it overrides Leases.Groups.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -132,8 +132,8 @@ func (c *MultiGroup) change(ch *change) {
 	}
 }
 
-// grow implements scope. It reserves no space, because each group has its own effects, and it is not yet known
-// which groups the changes belong to.
+// grow implements scope. It does nothing: each group encodes its changes in its own buffer, and it is not yet known
+// which buffers need the space.
 func (c *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
@@ -153,7 +153,8 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 // advanceRevision implements scope. It records a revision that has no changes. The core group stores such revisions.
 func (c *MultiGroup) advanceRevision(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
-// join records in the core group that group g has joined a lease. It does nothing if g has already joined.
+// join records in the core group that group g may hold keys of the given lease. It does nothing if that is already
+// recorded.
 func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := c.Groups(id)
 	if slices.Contains(before, g) {

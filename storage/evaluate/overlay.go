@@ -30,7 +30,8 @@ type overlay struct {
 	keysByLease map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
-	// records holds the new version of each table of records that has a change in flight.
+	// records maps the name of a table, such as the auth table, to its version after the changes in flight. Tables
+	// without such changes are absent.
 	records map[string]recordsInFlight
 	// bulk holds the BulkDeletes in flight. They hide matching older versions, both in the store and in overlay.keys.
 	bulk []bulkInFlight
@@ -113,7 +114,8 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is returned in place of an unapplied version that a BulkDelete has deleted.
+	// tombstone is a shared deletion marker. The unapplied method returns it if a BulkDelete has deleted the key's
+	// unapplied version.
 	tombstone *version
 }
 

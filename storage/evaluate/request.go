@@ -20,10 +20,11 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision. It is 0 until the request's first change. From then until takeRevision runs,
-	// it is a provisional value above every revision that the request can see.
+	// main is the request's revision, or 0 if the request has changed no key yet. The first change sets it to a
+	// provisional value, above every revision that the request can see. takeRevision replaces that value with the final
+	// one.
 	//
-	// For a Mirror, main stays 0: each mirrored change has its own revision.
+	// For a [Mirror], main stays 0, because each change keeps its revision from the source cluster.
 	main int64
 	// jumpTo is the revision that a Mirror advances to, or 0.
 	jumpTo  int64
@@ -38,8 +39,8 @@ type request struct {
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the operations that a transaction runs, including those of nested transactions. The field is set
-	// only if the transaction may need bulk deletes.
+	// ops lists the operations that a transaction runs, including those of nested transactions. It is set only if the
+	// transaction may need an [mvcc.BulkDelete].
 	ops []Op
 	// counts caches the key counts that recount has brought up to date.
 	counts Counts
@@ -60,7 +61,7 @@ type request struct {
 	version int64
 }
 
-// forget clears the request's changes, and hands their buffer back to the stage for reuse.
+// forget clears the request's changes. It saves their buffer in r.s for the next request.
 func (r *request) forget() {
 	if cap(r.changes) > maxReusedChanges {
 		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
@@ -75,9 +76,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: if the epoch has ended without this member noticing, the state may already contain the next sequencer's
-	// changes. Config.Next can then return less than the provisional revision. That is harmless, because this
-	// entry will be dropped.
+	// NB: Config.Next can return less than the provisional revision. This happens if another member has become the
+	// sequencer without this member noticing, and the state already contains the new sequencer's changes. It is
+	// harmless, because this request's log entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -109,8 +110,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report the preceding revision. That revision may belong
-		// to another group, but it is visible whenever r.main is.
+		// This op ran before the transaction's first change, so report the revision before r.main. Another group may
+		// have written that revision, but it is visible whenever r.main is.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {
@@ -187,7 +188,8 @@ func (r *request) tombstone() *version {
 	return r.deleted
 }
 
-// scanContext returns the request's context for a long scan. Its Err method also calls Config.Meanwhile.
+// scanContext returns the context to use for a long scan. It wraps the request's context, so that each check for
+// cancellation also calls Config.Meanwhile, the callback for urgent work.
 func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx

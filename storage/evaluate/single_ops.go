@@ -205,9 +205,9 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only the applied state. So the read must wait until all changes up to that
-	// revision are applied. Checking r.s is enough: no other Evaluator or MultiGroup can have a change in flight at or
-	// below r.head.
+	// A read at an explicit revision sees only applied changes, so it must wait for any change in flight up to that
+	// revision. Checking r.s is enough: the changes in flight in any other [Evaluator] or [MultiGroup] are above
+	// r.head.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -254,9 +254,9 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with MinMod and MinCreate capped at r.main, the request's provisional revision.
-// The keys that the request itself has written still carry that revision, and their final revision may be
-// higher. Without the cap, the filters could wrongly drop these keys.
+// loosen returns a copy of g whose MinMod and MinCreate filters let through the keys that this request has written.
+// These keys still carry the provisional revision r.main, and their final revision can be higher.
+// [deferredFilter.finish] applies the original filters once that revision is known.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)

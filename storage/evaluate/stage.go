@@ -65,7 +65,8 @@ type scope interface {
 type stage struct {
 	cfg   Config
 	state State
-	// recordsVersion returns the version of a table of records. It is nil for a MultiGroup.
+	// recordsVersion returns the version of an internal table (see [Records]). It is nil in a [MultiGroup], because a
+	// request that spans several groups cannot change these tables.
 	recordsVersion func(table string) (int64, error)
 	// steps counts the keys processed since the last call of Config.Meanwhile.
 	steps int
@@ -79,8 +80,8 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the greatest revision that the state has applied or that this stage has assigned. In a MultiGroup,
-	// newest ignores applied revisions that clients cannot see yet.
+	// newest is the latest revision that this stage has assigned. It starts at the state's applied revision or, in a
+	// MultiGroup, at the latest revision that clients can see (Config.Present).
 	newest int64
 	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
 	base int64
@@ -139,14 +140,14 @@ func (s *stage) begin() {
 // maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
-// defaultYieldInterval is the number of keys processed between two calls of Config.Meanwhile. Processing them takes a
-// fraction of a millisecond.
+// defaultYieldInterval is how many keys a long evaluation processes before it yields to its caller through
+// [Config.Meanwhile]. That many keys take a fraction of a millisecond.
 const defaultYieldInterval = 256
 
 // SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
 func (s *stage) SetYieldInterval(n int) { s.yieldInterval = n }
 
-// step counts one key of a long operation, and calls Config.Meanwhile when it is due.
+// step is called for each key of a long operation. Once every s.yieldInterval keys, it calls Config.Meanwhile.
 func (s *stage) step() {
 	if s.steps++; s.steps >= s.yieldInterval {
 		s.steps = 0
@@ -156,7 +157,8 @@ func (s *stage) step() {
 	}
 }
 
-// yield calls Config.Meanwhile. If that call panics, s.yielding stays set, which tells request.evaluate not to recover.
+// yield lets the evaluator's caller do urgent work, by calling Config.Meanwhile. A panic in that callback must not be
+// recovered. It leaves s.yielding set, so that request.evaluate can tell it from a panic in the request.
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()
@@ -180,13 +182,14 @@ func (s *stage) leaseExists(id int64) bool {
 	return s.cfg.Leases.Exists(id)
 }
 
-// Do evaluates a request and adds its changes to the entry being built. Later requests see these changes. A failed
+// Do evaluates a request and adds its changes to the log entry being built. Later requests see these changes. A failed
 // request changes nothing.
 //
-// The caller must not send the answer until everything now in flight is committed.
+// The result can depend on changes that are not committed yet. The caller must not send it to the client until all
+// changes evaluated so far are committed.
 //
-// REQUIRES: op touches only the Evaluator's group (see Needs). For a MultiGroup, the caller holds every group that op
-// touches.
+// REQUIRES: for an [Evaluator], op touches only that Evaluator's group (see Needs). For a [MultiGroup], the caller has
+// put every group that op touches on hold.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,

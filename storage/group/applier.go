@@ -202,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	answered := 0
 	var later []*Proposal
 	// Remove the entries from a.flight only now that their effects are readable. A request that changes nothing may
-	// have seen these effects during evaluation, and waits only until the entries leave a.flight. Removing them earlier
-	// would let that request be answered too soon.
+	// have seen these effects during evaluation. It is answered as soon as the entries leave a.flight, so removing them
+	// earlier would answer it too soon.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -240,8 +240,8 @@ func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds an entry to the batch. The entry takes effect only if it is the next one of the current epoch
-// (docs/protocol.md, 2).
+// add adds a raft entry to the batch. A sequencer numbers the entries of its epoch. Such an entry takes effect only if
+// it has the group's current epoch and the next number (docs/protocol.md, 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, configured *bool) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {

@@ -66,12 +66,12 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change to the configuration oldConf. In the core group, the change also stores the
-// given row, which describes the member.
+// ProposeConfChange proposes one change to the raft configuration oldConf. In the core group, the change also stores
+// row, which describes the member.
 //
-// When the change is applied, oldConf and this member's epoch must still be current, or the change has no effect. Raft
-// accepts one change at a time, and may drop any proposal. The caller must therefore check the result
-// (Observer.Configured) and retry.
+// The change can fail silently, so the caller must check the result (Observer.Configured) and retry. Raft accepts one
+// change at a time, and can drop any proposal. A change is also ignored if the configuration or the sequencer's epoch
+// has changed by the time it is applied.
 func (g *Group) ProposeConfChange(oldConf Replicas, change ConfChange, member uint64, row []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -149,8 +149,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// MakeSole's forced changes carry no member row. So when a forced change adds a member, keep that member's existing
-	// row.
+	// [Log.MakeSole] promotes the remaining member to voter with a forced change. That change carries no row (the
+	// member's stored description), so keep the existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: the row of a removed member is emptied, not deleted.
@@ -206,20 +206,20 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed from the group and id is the only remaining voter. If so,
-// every committed entry in this replica's log is also on id's disk, and this replica may vote for id without comparing
-// logs.
+// isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter. If so,
+// this replica can vote for that member without comparing logs. That is safe because the member has all of this
+// replica's committed entries on disk.
 //
-// If the remaining voter does not know that the removal is committed, it still needs this replica's vote. A refusal
-// would leave the group without a leader forever, because a removed replica never campaigns (testdata/last-voter.txt).
+// The member still needs this vote if it has not learned that the removal is committed. A removed replica never
+// campaigns, so refusing the vote would leave the group without a leader forever (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The log may hold a configuration change that is not applied yet, for example on a joining member. The search for
-	// such a change sees only written entries, so return false while writes are pending. The remaining voter will ask
-	// for the vote again.
+	// The configuration r is stale if the log holds an unapplied configuration change, as it can on a joining member.
+	// The search below sees only written entries, so return false while writes are pending. The candidate will ask for
+	// the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of its input. At
-	// that length, the samples are eight bytes apart on average.
+	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of its input: one
+	// 8-byte word for each sample.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -167,8 +167,9 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id is the decision's ID if kind is KindCompletion. If kind is KindPiece or KindEnd, id instead counts the
-	// pieces that precede this one.
+	// id depends on kind:
+	//   - KindCompletion: the ID of the decision that this entry completes.
+	//   - KindPiece and KindEnd: the zero-based index of this piece in the split entry.
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte

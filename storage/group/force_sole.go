@@ -16,12 +16,13 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
-// forcedGuard marks a configuration change that MakeSole wrote without a proposal. Such a change
-// always takes effect.
+// forcedGuard marks a configuration change that [Log.MakeSole] appended directly to the log, bypassing raft. Such a
+// change is applied without checking its precondition.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// OtherReplicas returns the other members that may have a replica, according to the state and the unapplied log
-// entries. It returns ErrNoReplica if the given member has no replica.
+// OtherReplicas returns the members, other than the given one, that might have a replica of the group. It considers
+// both the applied configuration and the log entries that are not applied yet. It returns ErrNoReplica if the given
+// member has no replica.
 //
 // OtherReplicas must be called before the group is opened.
 func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) {
@@ -135,7 +136,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
-			// Count the member that this entry adds, even though the entry may never take effect.
+			// Include the added member, although this configuration change might never take effect.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

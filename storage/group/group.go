@@ -27,8 +27,8 @@ import (
 var (
 	// ErrStopped means that the member is stopping or has failed. The request may or may not take effect.
 	ErrStopped = errors.New("group: stopped")
-	// ErrLeaderChanged means that this member's epoch ended while the request was in flight. The request may or may not
-	// take effect.
+	// ErrLeaderChanged means that this member's epoch (its term as the sequencer) ended while the request was in
+	// flight. The request's outcome is unknown.
 	ErrLeaderChanged = errors.New("group: leader changed")
 	// ErrNotSequencer means that this member is not the sequencer. The request had no effect.
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
@@ -91,11 +91,11 @@ type Transport interface {
 
 // Core confirms that this member is still the sequencer. *Group implements it.
 type Core interface {
-	// ConfirmLeadership runs the callback once a quorum has confirmed the epoch. Only replies to messages sent after
-	// this call count toward the quorum.
+	// ConfirmLeadership calls answer once a quorum has confirmed that this member is still the sequencer. Only replies
+	// to messages sent after this call count toward the quorum.
 	ConfirmLeadership(answer func(error))
-	// IsSoleVoter reports whether this member is the only voter, in which case no other member can have ended the
-	// epoch.
+	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
+	// replaced it.
 	IsSoleVoter() bool
 }
 
@@ -183,7 +183,8 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the number of requests that the last dropAbandoned scan left in the queue. Each tick resets it to 0.
+	// kept is the length of the queue after dropAbandoned last scanned it. dropAbandoned scans again when the queue has
+	// doubled. Each tick resets kept to 0, so that a queue that cannot double is scanned too.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -382,8 +383,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it scans only when the queue has doubled in
-	// length since the last scan, and a queue that is more than half full cannot double.
+	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it waits for the queue to double, and a
+	// queue that is more than half full cannot double.
 	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
@@ -437,11 +438,12 @@ func (g *Group) stored(m *raftpb.Message) {
 func (g *Group) step(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNearlyCaughtUp(m.GetFrom()):
-		return // The proposed leader lags, and all writes would wait until it has caught up.
+		return // The transferee lags. Writes would stall until it caught up.
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// Make the candidate's log look newer than ours. Raft still grants only one vote per term.
+		// This replica was removed, but the only remaining voter still needs its vote. Make the candidate's log look
+		// newer than ours, so that raft does not refuse it as outdated. Raft still grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -509,7 +511,8 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
-				// Drop the pre-vote to let another replica win the election. This replica still votes for others.
+				// This replica lags, so let another one win the election: do not send this replica's pre-vote request.
+				// It still votes for others.
 			case m.GetType() == raftpb.MsgVote:
 				// Ask for votes only once the new term is durable; raft does not wait for that. Otherwise this replica
 				// could win by the others' votes alone, crash, and lead the same term again (TestTermIsLedOnce).

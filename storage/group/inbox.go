@@ -32,18 +32,19 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// epoch is the epoch of the batch's local entries. An entry is local if this member had it in flight.
+	// epoch is the epoch of the batch's local entries. A local entry is one that this member proposed and was still
+	// tracking in its [inflightQueue].
 	epoch uint64
 	// own is the number of local entries in the batch.
 	own int
-	// evaluated counts the local entries that came from the evaluator. An entry that was cut into pieces counts
-	// once, when its last piece is applied.
+	// evaluated is the number of local entries that the group's evaluator has produced. A large entry may be split into
+	// several raft entries (see pieces.go). It counts once, in the batch that applies its last piece.
 	evaluated int
 	// calls holds the callbacks of the entries that this member had in flight.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the last decision that the group had completed when it applied the batch's last fence.
+	// completed is the ID of the last multi-group change that the group completed before the batch's last fence.
 	completed uint64
 	// term is the term of the last entry.
 	term uint64
@@ -121,8 +122,11 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop at once if the applied batch has a fence, a callback or a piece of an entry. The loop need not
-	// learn of any other batch until it evaluates again.
+	// Most applied batches can wait until the loop next evaluates requests. A batch is urgent only if it contains one
+	// of these:
+	//   - a fence, the entry that starts a sequencer's epoch
+	//   - an entry with a callback
+	//   - a piece of a long entry, other than its last piece
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -8,8 +8,8 @@ type inflightQueue struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []inflightEntry
 	bytes   int
-	// fed counts the entries that have been proposed to raft since the last call of inflightQueue.rewind. These are
-	// entries[:fed].
+	// fed is the number of entries proposed to raft, so entries[fed:] have yet to be proposed. [inflightQueue.rewind]
+	// resets it to 0.
 	fed int
 	// fedBytes is the total size of entries[:fed].
 	fedBytes int
@@ -51,7 +51,8 @@ func (f *inflightQueue) next() ([]byte, bool) {
 		return nil, false
 	}
 	e := &f.entries[f.fed]
-	// Hold back a piece that would raise fedBytes above maxFedBytes. The oldest entry is never held back.
+	// Large entries are proposed in pieces. Delay this piece if it would raise the proposed but unapplied bytes above
+	// maxFedBytes. The first entry in the queue is never delayed.
 	if e.cut && f.fed > 0 && f.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}
@@ -74,7 +75,8 @@ func (f *inflightQueue) rewind() {
 	f.fed, f.fedBytes = 0, 0
 }
 
-// wait attaches proposals to the newest entry. It returns false if no entry is in flight.
+// wait makes ps wait for the newest entry in flight: they are answered once that entry is applied. It returns false if
+// no entry is in flight.
 func (f *inflightQueue) wait(ps []*Proposal) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -108,8 +110,8 @@ func (f *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes the oldest entry if a snapshot covers it. The snapshot covers all entries up to and
-// including (epoch, number). It also covers the first stagedPieces pieces of the following entry.
+// takeUpTo removes and returns the oldest entry if a snapshot covers it. The snapshot covers all entries up to and
+// including (epoch, number). If the next entry was split, the snapshot also covers its first stagedPieces pieces.
 func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -64,7 +64,8 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the stored entries.
 	bytes int64
-	// sizes holds earlier values of Log.bytes, each with the log index at which it was recorded.
+	// sizes samples the running total Log.bytes at increasing log indexes, about every sizeStep bytes.
+	//
 	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.

@@ -46,8 +46,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The store holds a snapshot. A replica always bootstraps its log before it receives a snapshot (see BeginEmpty).
-	// So if the log is not bootstrapped here, the original log has been lost, together with the replica's vote.
+	// The store was restored from a snapshot. A replica always bootstraps its log before it receives a snapshot (see
+	// BeginEmpty). So if the log is not bootstrapped, the replica has lost its log, and with it the record of its vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -79,8 +79,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart blocks truncation until the log is restarted. Otherwise a late truncation could move the start of the
-// restarted log backwards.
+// beginRestart blocks truncation until the log has restarted at a snapshot's index. Otherwise a late truncation could
+// move the log's new start backwards.
 func (l *Log) beginRestart() {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()

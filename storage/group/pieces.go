@@ -17,17 +17,16 @@ import (
 const (
 	// defaultPieceBytes is the uncompressed size of a piece.
 	defaultPieceBytes = 1 << 20
-	// An entry may be as large as wholePieces*Config.PieceBytes before it is cut into pieces. Few requests are
-	// larger.
+	// An entry is cut into pieces only if it is larger than wholePieces*Config.PieceBytes. Few requests are that large.
 	wholePieces = 4
-	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
-	// disk and the network, and so delay other groups.
+	// maxFedBytes limits the total size of the pieces of split entries that are proposed but not yet applied. These
+	// pieces occupy the disk and the network, and so delay other groups.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the size of one request's changes, because several copies of them stay in memory until
-	// they are applied.
+	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
+	// in memory until the request is applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes is used instead of maxChangeBytes if the format level does not allow cutting an entry into
-	// pieces. An entry of this size fits in one message between members.
+	// maxWholeBytes replaces maxChangeBytes while the cluster's format level (see [Formats]) is too old for pieces.
+	// Every entry is then sent whole, so it must fit in one message between members.
 	maxWholeBytes = 48 << 20
 )
 
@@ -52,8 +51,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is the maximum number of deleted keys that an entry lists individually. Deleting that many keys takes some
-// tens of milliseconds.
+// maxListed limits how many keys a request deletes one by one (see [evaluate.Limits.Listed]). Deleting that many keys
+// takes some tens of milliseconds.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.
@@ -113,8 +112,8 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	return decodeEntry(data)
 }
 
-// addPiece stages a piece of the next entry. For the last piece it returns the whole entry and
-// true.
+// addPiece handles e, which is one piece of a large entry that was split. If more pieces follow, it stores e in batch
+// and returns false. If e is the last piece, it returns the reassembled entry and true.
 func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)

@@ -11,8 +11,7 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size at which an entry is lent. To lend an entry is to propose a placeholder in
-	// its place.
+	// worthLending is the minimum size of an entry that is proposed as a placeholder. Such an entry is called "lent".
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. An index into Group.lent follows it. No real entry begins with
 	// this byte.
@@ -24,8 +23,8 @@ const (
 func (g *Group) proposeToRaft(data []byte) error {
 	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
 	//
-	// Also limit the total size of the entries that placeholders stand for. Raft's own limit on messages counts only
-	// the short placeholders, so raft could put all entries since the last Ready into one oversized message.
+	// Also limit the total size of the lent entries in one Ready. Raft's limit on message size counts only the short
+	// placeholders. Raft could pack them all into one message, which would be too large once the data is put back.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)

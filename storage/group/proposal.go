@@ -70,7 +70,9 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the result as Group.Do would. REQUIRES: the listener has received the proposal.
+// Outcome returns the request's result and error, with the same meaning as in [Group.Do].
+//
+// REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
 // GiveUp records that the caller has stopped waiting. A proposal does not finish just because its context ends,

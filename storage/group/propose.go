@@ -51,8 +51,9 @@ func (g *Group) Fence(epoch uint64) {
 
 // Begin lets the group evaluate requests.
 //
-// REQUIRES: the group has applied this epoch's fence, and its own part of every multi-group change that core
-// has decided.
+// REQUIRES: the group has applied the first entry of this epoch (see [Group.Fence]).
+//
+// REQUIRES: the group has applied its part of every multi-group change that the core group has decided.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -112,11 +113,12 @@ func (g *Group) Release(epoch uint64) {
 	})
 }
 
-// Submit proposes an entry that was evaluated elsewhere. The loop calls onApplied with the entry's index, unless the
-// epoch ends first.
+// Submit proposes an entry whose effects the caller has already computed. Once the entry is applied, the group's loop
+// calls onApplied with its index. onApplied is not called if the epoch ends first.
 //
-// For KindCompletion, id is the ID of the decision. For KindDecision, otherEffects holds the effects on the other
-// groups.
+// id and otherEffects are for changes that span several groups. The core group first logs the whole change as a
+// KindDecision entry, with the other groups' effects in otherEffects. Each of those groups then logs its own part as a
+// KindCompletion entry, with the decision's ID in id.
 //
 // REQUIRES: Hold has taken effect, or the epoch's fence is applied and Begin has not been called yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
@@ -130,11 +132,11 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex proposes an empty entry in order to spread the commit index. When a member appends this entry to
-// its log, it also stores a commit index. That index is at least this replica's applied index at the time of the call.
+// SpreadCommitIndex proposes an empty entry, so that the members store a recent commit index. Each member stores a
+// commit index when it appends the entry. That index is at least this replica's applied index at the time of the call.
 //
-// The loop calls onApplied when the entry is applied, unless the epoch ends first. SpreadCommitIndex does nothing if
-// Begin has not been called.
+// The group's loop calls onApplied once the entry is applied, unless the sequencer's epoch ends first.
+// SpreadCommitIndex does nothing before [Group.Begin] is called.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -144,9 +146,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Members learn the commit index from the leader's message that carries this entry. But a new leader might
-			// not know the commit index until it has committed an entry of its own term. So if this entry's term
-			// differs from appliedTerm, call SpreadCommitIndex again.
+			// Try again if this entry's term differs from appliedTerm. Members learn the commit index from the leader's
+			// message that carries this entry. But a new leader's commit index can be stale until it commits an entry
+			// of its own term.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -177,8 +179,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending proposes, in order, the entries in flight that raft does not have yet. It holds back a piece of a
-// split entry if the data that is proposed but not yet applied would exceed maxFedBytes.
+// proposePending passes to raft, in order, the entries in flight that have not been proposed yet. It may stop at a
+// piece of a long entry (pieces.go), to keep the proposed but unapplied data within maxFedBytes.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -214,13 +216,14 @@ func (g *Group) proposeAgain() {
 	g.proposePending()
 }
 
-// quietTicks is how long to wait for forwarded entries. If none is applied in that many ticks, they count as lost.
+// quietTicks is the timeout, in ticks, for entries that were forwarded to the raft leader. If none of them is applied
+// in that time, they are presumed lost and are proposed again.
 const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the number of entries in flight while another member is the raft leader. The limit is not
-	// needed while this replica leads, because it then appends only one entry at a time.
+	// maxForwarded limits the entries in flight while this replica forwards them to the raft leader. On the leader,
+	// canEvaluate instead waits for the previous log append to finish.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -265,7 +268,8 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// A batch that changes nothing needs no entry, so the next batch can follow at once.
+	// Evaluate several batches if possible. A batch that changes nothing proposes no entry, so the next batch need not
+	// wait for the log.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
@@ -278,8 +282,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the minimum size of a large request. If an entry consists of a single large request,
-// evaluateEntry does not preallocate room for the request.
+// largeRequest is the minimum size of a large request. evaluateEntry does not preallocate room for an entry that
+// consists of one large request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -351,15 +355,15 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err tells the caller to retry the request in another way. Such an error can be
-// returned at once, without waiting for the entries in flight.
+// isRedirect reports whether err asks the caller to retry the request, either as a multi-group request or after
+// counting the keys to delete. Such an error can be returned at once, without waiting for the entries in flight.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing. The answers are delayed until the epoch is confirmed and the
-// entries in flight are applied.
+// answerUnchanged answers requests that changed nothing. It holds back the answers until this member is confirmed to
+// still be the sequencer, and the entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -371,9 +375,9 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Ask the core group to confirm the epoch, even if an entry is in flight. Waiting for that entry to commit is not
-	// enough: it can commit after a newer sequencer has acknowledged writes, and the answers to ps would miss those
-	// writes.
+	// Confirm that this member still leads the core group. Otherwise a newer sequencer may have acknowledged writes,
+	// and the answers would miss them. Waiting for an entry in flight to commit is not enough, because it can commit
+	// after those writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -389,7 +393,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	})
 }
 
-// unconfirmed holds requests that changed nothing and wait for the confirmation of their epoch.
+// unconfirmed holds requests that changed nothing. Their answers wait until the core group confirms that this member is
+// still its leader.
 type unconfirmed struct{ proposals []*Proposal }
 
 func (u *unconfirmed) fail(err error) {
@@ -407,7 +412,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained resumes evaluation, or starts a pending hold. If any entry is still in flight, it does nothing.
+// resumeIfDrained resumes evaluation, or lets a pending [Group.Hold] take effect. It does nothing while any entry is in
+// flight.
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

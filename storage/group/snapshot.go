@@ -86,8 +86,8 @@ func (g *Group) restore(m *raftpb.Message) {
 	panic(fmt.Sprintf("group: raft asked to restore a snapshot at index %d that was never received", index))
 }
 
-// restore replaces the state with a snapshot's rows, and then asks the loop to restart the log. A
-// crash in between leaves the state ahead of the log (log_restart.go).
+// restore replaces the group's state with a snapshot's rows. It then asks the group's loop to restart the raft log at
+// the snapshot's index. A crash between the two steps leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	// The snapshot may lack compacted versions below the revision that Rows.Floor returns. So the observer must start
 	// to refuse reads below that revision before the snapshot's rows become visible.
@@ -146,8 +146,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored restarts the log once a snapshot has been restored. It then starts the log writes that were queued during
-// the restore.
+// restored resets the raft log to begin after the snapshot in m, once that snapshot has been restored. It then starts
+// the log writes that were queued during the restore.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -211,9 +211,9 @@ func (g *Group) TransferLeadership(to uint64) {
 	})
 }
 
-// ReportMemberDown notifies the group that a member is known to be down. If that member was the leader, or no leader is
-// known, an election need not wait for the election timeout. In that case this replica starts the election if campaign
-// is true.
+// ReportMemberDown tells the group that a member is known to be down, so that an election need not wait for the
+// election timeout. If campaign is true, this replica starts an election at once, unless it knows of a leader other
+// than that member.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
 		g.rn.ReportUnreachable(member) // A leader sends an unreachable member only one message at a time.

@@ -13,15 +13,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Deleting a whole slot is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is
-// cut instead: only the versions that were replaced up to some revision are deleted.
+// The history normally frees space by deleting a whole slot (a ten-minute period), which is cheap. But after a burst of
+// writes, one slot can hold much of the history. Such a slot is "cut" instead: it loses only the versions that were
+// replaced up to some revision.
 
-// isLarge reports whether a slot of n bytes is so large, relative to the size limit, that it should be cut rather than
-// deleted whole.
+// isLarge reports whether a slot of n bytes holds too much of the history to be deleted whole. limit is the history's
+// size limit.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
-// cutTarget returns the size that should remain after a cut. The target is well below limit, so that cuts are
-// rare. They are expensive, because each one rewrites the rest of the slot.
+// cutTarget returns the size to which a [cut] shrinks history that has outgrown limit. A cut is expensive, because it
+// rewrites the remaining versions of its time slot. The target is therefore well below limit, so that cuts are rare.
 func cutTarget(limit int64) int64 { return limit - limit/4 }
 
 // cut describes the partial deletion of a slot.
@@ -49,8 +50,8 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions of a slot. ok is false if the slot cannot be cut, for example for lack of
-// disk space.
+// cut deletes the oldest versions in the time [slot] that c names, and reports whether it did. It can return false
+// without an error, for example if there is too little disk space to rewrite the remaining versions.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -199,8 +200,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, and must not outlive forEachRow. So call it outside a.do, whose
-		// callback may keep running after a.do has failed.
+		// Call findReplacing outside a.do. If a.do fails, its callback can keep running, and findReplacing must not
+		// read the member's state after forEachRow has returned.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -265,9 +266,9 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		case bytes.Equal(key, before):
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look in the state for the version that replaced this row. If the replacing version has also moved to the
-			// history, the lookup finds a later version instead. The revision of that later version is still a valid
-			// upper bound for replacedBy.
+			// Look in the MVCC stores for the version that replaced this row. If that version has also moved to the
+			// history, the lookup finds a later one. That is harmless, because replacedBy only needs to be an upper
+			// bound.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key

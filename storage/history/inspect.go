@@ -34,7 +34,8 @@ type Verified struct {
 	Versions, Bytes int64
 	// Disk is the size of the versions on disk.
 	Disk uint64
-	// Oldest is the start of the oldest slot, or the zero time if there are no versions.
+	// Oldest is the start of the oldest slot (ten-minute period) that holds a version. It is zero if there are no
+	// versions.
 	Oldest time.Time
 }
 

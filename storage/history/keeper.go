@@ -9,14 +9,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep attaches the history to a group's store. Scrubs then copy each version to the history before they delete it.
+// Keep makes the history receive the compacted versions of a group's store. From then on, [mvcc.Store.Scrub] copies
+// each version to the history before deleting it.
 // REQUIRES: no scrub has run yet.
 func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	a.stores = append(a.stores, store)
 	store.SetKeeper(&keeper{a: a, group: g, store: store})
 }
 
-// keeper receives versions from a scrub and writes them straight to table files. It does not buffer them in memory.
+// keeper is the [mvcc.Keeper] that copies compacted versions to the history before they are deleted. It writes them
+// straight to table files, without buffering them in memory.
 type keeper struct {
 	a     *Store
 	group mvcc.GroupID
@@ -56,19 +58,21 @@ func (k *keeper) BeginRound(from, to int64) {
 	k.run = newRunWriter(a)
 }
 
-// maxScrubBytes limits the bytes that one round of a scrub passes to the history.
+// maxScrubBytes limits the bytes that are copied to the history in one round of a scrub (the deletion of compacted
+// versions).
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. It limits the bytes of one round of a scrub, so that the history can be trimmed
-// between rounds.
+// MaxRoundBytes implements mvcc.Keeper. It limits the bytes that [mvcc.Store.Scrub] passes to the history in one round,
+// so that the history can be trimmed between rounds.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is the number of recorded times to read at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It ends each batch at the end of a slot. A batch arrives in key order, but
-// the history sorts first by slot and then by key. The two orders agree only if the batch stays within one
-// slot.
+// BatchEnd implements mvcc.Keeper. It keeps each batch within one [slot], a ten-minute period of the history.
+//
+// The versions of a batch arrive in key order, but the history sorts them by slot first. A batch that spanned two slots
+// would be out of order.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -77,9 +81,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has had no write since the recording of revision times began. This can happen after a restore.
-			// Put the group's versions into the current slot. They may belong to an earlier slot, but ReadSince still
-			// finds them, because it also reads all later slots.
+			// The group has no recorded revision times, because it has had no write since the recording began. This can
+			// happen after a restore. Put its versions into the current slot. They may belong to an earlier slot, but
+			// ReadSince still finds them, because it also reads all later slots.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -99,7 +103,7 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 	return last
 }
 
-// slotOf returns the slot of a moment, or the current slot if the moment is in the future.
+// slotOf returns the time slot in which m's revision was created. A time in the future counts as the current slot.
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSlot) }
 
 // Wants implements mvcc.Keeper.

@@ -25,12 +25,13 @@ const Other = route.OtherName
 
 // class is a set of keys that share the same limits.
 type class struct {
-	// name is the resource's path below --etcd-prefix, or "" for the keys with the common limits.
+	// name is the resource's path below --etcd-prefix. It is "" for the default class, which uses Config.Limits.
 	name string
 	Limits
 }
 
-// piece is a range of keys of one class. It ends at the start of the next piece.
+// piece is a range of keys that belong to the same [class], and so share the same limits. It ends where the next piece
+// starts.
 type piece struct {
 	start string
 	class int

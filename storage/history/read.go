@@ -16,8 +16,8 @@ import (
 // Latest is a time after all real times.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// NotKept returns the resources in span for which the history is turned off. It omits route.EphemeralResources. The
-// name "*" stands for all resources without limits of their own.
+// NotKept returns the names of the resources in span for which the history is turned off. It omits
+// [route.EphemeralResources]. The name "*" stands for all resources that use the default history limits.
 func (a *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range a.classes.inSpan(span) {
 		if c := a.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
@@ -54,7 +54,8 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// Also include the resources that once had their own limits, but now use the common limits.
+	// A resource may have lost versions under per-resource limits that are no longer configured. Count those losses
+	// too.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -68,8 +69,8 @@ func (a *Store) KeepsAny(span mvcc.Span) bool {
 	return slices.ContainsFunc(a.classes.inSpan(span), func(i int) bool { return a.classes.all[i].keeps() })
 }
 
-// Horizon returns the time from which the history keeps the changes of a key. If the history keeps no changes
-// of that key, Horizon returns Latest.
+// Horizon returns the time from which the history keeps the changes of a key. If the history is turned off for that
+// key, Horizon returns [Latest], a time in the far future.
 func (a *Store) Horizon(key []byte) time.Time {
 	c := a.classes.all[a.classes.pieces[a.classes.pieceOf(key)].class]
 	if !c.keeps() {
@@ -95,19 +96,21 @@ func (a *Store) ShortestRetention() time.Duration {
 	return shortest
 }
 
-// ErrNextSlot can be returned by Read's callback to skip the rest of a slot.
+// ErrNextSlot can be returned by Read's callback to skip the remaining versions of the current time slot (see
+// slotSpan).
 var ErrNextSlot = errors.New("history: skip to the next slot")
 
 // Read calls fn for each version in span that was replaced in the period [from, to]. fn must not retain its argument.
 //
-// Versions arrive by slot, then by key, then newest first. A version may arrive twice. Read covers whole slots, so it
-// may also pass versions just outside the period.
+// The history groups versions into ten-minute slots, by the time at which they were replaced. Read visits whole slots,
+// so it may also pass versions from just outside the period. Versions arrive ordered by slot, then by key, then newest
+// first. A version may arrive twice.
 func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is subtracted from the time that is passed to ReadSince. The margin is needed because a sequencer's
-// clock may be behind, which puts versions into slots that are too early.
+// slack is how far ReadSince reads back beyond the requested time. If a sequencer's clock is behind, versions are
+// stored in an earlier [slot] than they should be.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may

@@ -18,8 +18,8 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes a run as non-overlapping tables. Each table holds only one slot and one class, so expiry can delete
-// whole files.
+// runWriter writes the non-overlapping tables of a [run]. Each table holds the versions of only one time [slot] and one
+// [class] of keys. Expired versions can therefore be deleted as whole files.
 type runWriter struct {
 	a *Store
 	run
@@ -62,7 +62,7 @@ func (w *runWriter) next() (err error) {
 // checkEvery is the number of bytes between two checks of the disk space.
 const checkEvery = 32 << 20
 
-// add adds a version. Versions must be added in order: by slot, then by key, then from newest to oldest.
+// add adds a version. Versions must be added in order: by time [slot], then by key, then from newest to oldest.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
@@ -101,7 +101,8 @@ func (a *Store) drop(r *run) {
 	}
 }
 
-// add ingests a run, and then records that the history covers the given interval of group g.
+// add ingests the tables of r into the database. It then records that the history covers the given interval of group
+// g's revisions.
 func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	a.writeMu.Lock()
 	defer a.writeMu.Unlock()

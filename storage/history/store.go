@@ -78,8 +78,8 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds intervals of revisions. If a version was replaced at a revision in one of these intervals, the
-	// history keeps that version.
+	// covered holds intervals of revisions for each group. If a version was replaced at a revision in one of these
+	// intervals, the history keeps that version (coverage.go).
 	covered intervals
 	// forgotten maps each current or former class to a time. The class's versions from before that time may
 	// be missing (trim.go).
@@ -207,7 +207,8 @@ var errBehind = errors.New("history: the member has not yet applied all revision
 // behindRetryDelay is the delay before the next attempt after errBehind.
 const behindRetryDelay = 100 * time.Millisecond
 
-// tryTrim calls Trim. If Trim fails with errBehind, tryTrim returns false, and the caller must try again.
+// tryTrim calls Trim. It returns false if the member must first replay more of its log ([errBehind]). The caller must
+// then try again.
 func (a *Store) tryTrim(ctx context.Context) bool {
 	err := a.Trim(ctx)
 	if errors.Is(err, errBehind) {

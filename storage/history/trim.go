@@ -11,15 +11,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A 'd' row holds a time for one class: a set of keys that share the same limits. Versions of that class from before
-// this time may be missing. The time is 0 if no version is missing. While the history is turned off for the class, the
-// time is [Latest], which is after all real times.
+// The 'd' rows record how far back the history is complete. There is one row for each class, which is a set of keys
+// with the same retention limits. The row holds a time, and the class may lack versions from before that time. Two
+// values are special:
+//   - 0 means that no version is missing.
+//   - [Latest], which is after all real times, means that the history is turned off for the class.
 //
-// A resource with its own limits is a class by itself. If the operator removes those limits, the row stays, because the
-// limits may be set again.
+// A resource with its own limits forms its own class. Its row stays if the operator removes the limits, because they
+// may be set again.
 
-// retentionMargin is how long a slot is kept past its retention. It allows for clock skew between sequencers, and for
-// the one-second precision of revision times.
+// retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
+// allows for clock skew between sequencers, and for the one-second precision of revision times.
 const retentionMargin = time.Minute
 
 // readForgotten reads the 'd' rows.
@@ -53,7 +55,7 @@ func (a *Store) changeLimits() error {
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // The class had no limits of its own, so use the common class's time.
+			t = a.forgotten[""] // The class is new. Until now, its keys had the common limits.
 		}
 		if !does {
 			t = Latest
@@ -111,9 +113,10 @@ func (a *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes whole slots. If it reaches a slot that should be deleted only in part, it stops and returns a
-// cut, which the caller must carry out. If skipCut is set, trim does not stop at the first such slot. It
-// deletes that whole slot and continues.
+// trim deletes old versions, one whole time [slot] at a time. If only part of a slot needs to go, trim stops and
+// returns a [cut] that describes this part. The caller must then delete the part.
+//
+// If skipCut is set, trim deletes the first such slot entirely, and continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {
@@ -173,8 +176,9 @@ func (a *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances firstKept[class] until the class fits in maxBytes. If only a part of a slot must be deleted, shorten
-// returns a cut that describes that part.
+// shorten applies the size limit maxBytes to one [class] of keys. It advances firstKept[class], the oldest time [slot]
+// to keep, until the remaining versions fit. If the oldest kept slot must be deleted in part, shorten returns a [cut]
+// for that part.
 func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -202,7 +206,7 @@ func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int6
 	return nil, nil
 }
 
-// pieceBounds returns the range of engine keys that holds a piece's versions in slot s.
+// pieceBounds returns the range of engine keys for one [piece] (a range of user keys) in time slot s.
 func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(a.classes.pieces[piece].start))
 	if piece+1 < len(a.classes.pieces) {
@@ -212,8 +216,8 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the versions in expired slots. For a given class, a slot has expired if it comes before
-// firstKept[class].
+// forget deletes the expired versions in the given time slots. Each [class] of keys has its own cutoff: its versions
+// have expired in all slots before firstKept[class].
 func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -259,8 +263,9 @@ func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upp
 	return err
 }
 
-// noteMissing records that the history may lack versions from before the given time, in each class for which
-// match returns true. It also deletes the usage rows of these classes in slot s, up to rev.
+// noteMissing records that versions older than until may be missing, in each [class] for which match returns true. It
+// also deletes the usage rows of these classes in time slot s, up to revision rev.
+//
 // REQUIRES: a.writeMu is held.
 func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
 	batch := a.db.NewBatch()
@@ -268,8 +273,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	noted := map[string]time.Time{}
 	a.mu.Lock()
 	for name, t := range a.forgotten {
-		// If a resource no longer has limits of its own, byName yields 0. That is the index of the class with the
-		// common limits.
+		// A resource that no longer has limits of its own is missing from byName. The lookup then yields class 0, which
+		// is the class with the common limits.
 		if match(a.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -295,7 +300,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	return nil
 }
 
-// forgetUsage deletes the usage rows of the matching classes in slot s, up to rev.
+// forgetUsage deletes usage rows, which record the size of each resource's history, from time slot s. It deletes a row
+// if match accepts the resource's class and the row's revision is at most rev.
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -323,8 +329,10 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) b
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest slots of all classes until the history fits its total size limit. The skipCut
-// parameter and the returned cut have the same meaning as in Store.trim.
+// trimAll enforces the history's total size limit, and keeps leastSpace free on the disk. It deletes the oldest time
+// slots first, whatever keys they hold.
+//
+// Like [Store.trim], it stops and returns a [cut] if a slot should be deleted only in part. See Store.trim for skipCut.
 func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

@@ -24,7 +24,7 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a usage row. Each ingest writes one row per slot and resource.
+// usageKey identifies a database row that stores a [Usage]. Each ingest writes one such row per time slot and resource.
 type usageKey struct {
 	slot     slot
 	resource string

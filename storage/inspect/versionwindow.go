@@ -10,13 +10,14 @@ import (
 // versionWindow collects the oldest versions after a revision, in bounded memory.
 type versionWindow struct {
 	after mvcc.Revision
-	// limit is the maximum value of the size field. A window with only one version may exceed it.
+	// limit bounds the total size of the values in the window. A window with only one version may exceed it.
 	limit int
 
 	versions []*mvcc.Version
 	// size is the total size of the values in versions.
 	size int
-	// isCut is set once the window has dropped its newer half. From then on, it holds only revisions below w.end.
+	// isCut is set once the window has exceeded its limit and dropped its newest versions. From then on, the window
+	// accepts only revisions below w.end.
 	isCut bool
 	end   mvcc.Revision
 }

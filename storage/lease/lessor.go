@@ -227,8 +227,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// promoteLocked makes expired leases renewable again, so call it only when a pause ends. When a pause begins, a
-	// revocation may be in flight. That revocation will still be applied, so its lease must not be renewed.
+	// Extend the leases only when a pause ends. At the start of a pause, the revocation of an expired lease may still
+	// be in flight. promoteLocked would allow that lease to be renewed, although the revocation will still delete it.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}

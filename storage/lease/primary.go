@@ -50,9 +50,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// The lease is now renewed in memory, but an older checkpoint is still in flight. Wait for that checkpoint.
-		// Renew's caller may have to clear the stored remaining time with a new checkpoint of 0, and the older
-		// checkpoint must not overwrite the new one.
+		// Wait for the checkpoint that is in flight. It holds the lease's remaining time from before this renewal.
+		// After Renew returns, the caller may write a checkpoint of 0 to clear the stored remaining time. The old
+		// checkpoint must not overwrite that one.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -162,8 +162,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed, so skip the checkpoint. Even without it, a new primary would give the lease
-			// no more time than it has left now.
+			// The lease has been renewed, so skip the checkpoint. Even without one, a new primary would not give the
+			// lease more time than it has left now.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -34,7 +34,8 @@ type amnesiaGuard struct {
 	confirmedBy map[uint64]bool
 }
 
-// looksNew reports whether this member is one of several founders, and has never stored a term or an entry.
+// looksNew reports whether this member is an initial member of a multi-member cluster, and its raft log is unused. An
+// unused log has never held a term or an entry.
 func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
@@ -42,9 +43,11 @@ func (g *amnesiaGuard) looksNew() bool {
 // arm starts the guard. REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog waits until looksNew returns false. The member must not publish its client URLs before then.
-// Otherwise, after a power failure, the member's log could be unused although the cluster has recorded that
-// the member has served. That would look like data loss.
+// awaitUsedLog waits until looksNew returns false. For a founding member, that is when it has stored a term or an entry
+// in its raft log.
+//
+// The member must not publish its client URLs earlier, because publishing tells the cluster that the member has served.
+// If its log were still unused after a power failure, the member would seem to have lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -52,8 +55,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks another member whether this member has served before, and stops this member if it has. If confirm
-// returns an error, the caller must ask again.
+// confirm asks another member whether this member has ever served clients. If it has, this member has lost its data,
+// and confirm stops it. If confirm returns an error, the caller must ask again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -83,9 +86,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// If the answer lists a member that has served clients, this one confirmation is enough. If it lists none, the
-		// answering member may have lost its own data, so wait until the confirming members and this member together
-		// form a quorum.
+		// The peer confirms that this member is new. One confirmation is enough if the peer knows of a member that has
+		// served clients. Otherwise the peer may have lost its own data, so wait until this member and the confirming
+		// peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

@@ -15,8 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// backend holds the member's data: the data directory, the logs, the state, the replicas and the revision line.
-// Open sets the fields, and they do not change afterwards.
+// backend holds the member's data: the data directory, the raft logs, the state database and the replicas. It also
+// holds the [revline.Line], which tracks the revisions of all groups. Open sets the fields, and they do not change
+// afterwards.
 type backend struct {
 	*env
 
@@ -53,8 +54,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the group's last completed multi-group change, as of the most recently applied epoch
-	// fence.
+	// completed is the ID of the last multi-group change that the group had applied when it reached its latest fence. A
+	// fence is the log entry that starts a sequencer's epoch.
 	completed atomic.Uint64
 }
 

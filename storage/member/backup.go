@@ -121,17 +121,19 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
-		// Either the compacted revision is now above c.Revision, or the files may hold bulk deletes. Try again.
+		// Discard the checkpoint and try again. Either a compaction has passed c.Revision, or the files may contain
+		// bulk deletes (see maxBulkTries).
 		if err := c.remove(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// maxBulkTries bounds the attempts to get a checkpoint without bulk deletes.
+// maxBulkTries limits the attempts to take a checkpoint that holds no bulk deletes. After that many attempts, a
+// checkpoint with bulk deletes is accepted.
 //
-// Bulk deletes in a checkpoint are a problem only if an older release restores the backup. This release removes
-// them in mvcc.Adopt. An older release leaves them active, so they also delete keys written after the restore.
+// Such a checkpoint is a problem only if an older release restores it. That release leaves the bulk deletes active, so
+// they also delete keys written after the restore. This release removes them in [mvcc.Adopt].
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

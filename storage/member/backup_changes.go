@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup's mark is not part of this cluster's history, or that the mark is too old to be
-// checked.
+// ErrDiverged means that the revision at which a backup ends (its [backup.Mark]) is not part of this cluster's history.
+// It is also returned if that revision is too old to be checked.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
 // lineage identifies a cluster's history. Its JSON is stored in backup.Mark.Lineage, and is part of the file format.
@@ -25,29 +25,29 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds two values: the last timestamped revision at or before the mark, and its timestamp in Unix
-	// milliseconds.
+	// Moment is a revision and its timestamp in Unix milliseconds. The revision is the newest one that has a timestamp
+	// and is at or below backup.Mark.Revision.
 	//
-	// Cluster and Origin are not enough to identify a history. They can be equal for two clusters that were restored
-	// from the same backup, or for one cluster before and after a rollback. Moment tells such histories apart, even
-	// after a compaction.
+	// Moment tells apart two histories that have the same Cluster and Origin, even after a compaction. Such histories
+	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters at the time the mark was made. If most of them have since been removed,
-	// the cluster may have been restarted with --force-new-cluster. In that case, any group may have lost changes
-	// that were made before the mark.
+	// Voters lists the cluster's voters when the [backup.Mark] was made. If most of them have since been removed,
+	// checkMark returns ErrDiverged. The cluster may have been restarted with --force-new-cluster, which can lose
+	// changes from before the mark in any raft group.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases is the position in the member's leaseJournal at which the next change set starts. This field plays no
-	// part in identifying the cluster's history, so checkMark ignores it.
+	// Leases says where the next change set starts reading lease changes in the member's [leaseJournal]. It does not
+	// identify the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the backup.Mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a
-// Mark without a checksum.
+// mark returns the backup.Mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a Mark
+// without a checksum.
 //
 // REQUIRES: the caller has called env.hold.
-// REQUIRES: the caller took the lease cursor before it chose rev. Otherwise a restore from a full backup could
-// miss a lease change. The change might be only in a change set that ends before the backup, and the restore
-// skips such sets.
+//
+// REQUIRES: the caller took the lease cursor before it chose rev. The next change set lists the lease changes from that
+// cursor on. With a later cursor, a lease change could be missing from both the full backup at rev and the change sets
+// after it. A restore reads only those, so it would lose the change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -133,12 +133,13 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes a change set to out. The set starts at the given mark, and includes every write
-// acknowledged before the call.
+// WriteChanges writes the changes since the given [backup.Mark] to out. They include every write acknowledged before
+// the call.
 //
-// Some of the changes may already be compacted. In that case, WriteChanges writes a set with a gap if allowGap
-// is true, and returns mvcc.ErrCompacted otherwise. If the error is mvcc.ErrCompacted or ErrDiverged, nothing
-// has been written to out.
+// If some of the changes have been compacted, WriteChanges returns mvcc.ErrCompacted. With allowGap, it instead writes
+// what remains, and sets [backup.ChangesHead.Gap].
+//
+// Nothing has been written to out if the error is mvcc.ErrCompacted or ErrDiverged.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -188,8 +189,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// The state may include lease changes that are newer than the lease cursor in head.To. The next change set
-	// repeats these changes, which is harmless.
+	// The next change set will read lease changes from the position recorded in head.To. backupState may already return
+	// some changes past that position. They then appear in both change sets, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

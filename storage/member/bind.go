@@ -113,11 +113,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the member ought to join
-// a running one.
+// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
+// cluster.
 //
-// If the new cluster can still form, checkNotMeantToJoin returns nil. In that case the mistake may be in another
-// member's flags, and one misconfigured member must not keep the others from starting.
+// It returns nil if the new cluster can still form. The mistake may then be in another member's flags, and one
+// misconfigured member must not keep the others from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -126,7 +126,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			return nil // This member reuses an old member's URL: the new cluster is replacing the running one.
+			return nil // A reused peer URL means that the new cluster replaces the old one.
 		}
 		for _, u := range m.PeerURLs {
 			pairs = append(pairs, cmp.Or(m.Name, self.Name)+"="+u)

@@ -9,8 +9,10 @@ import (
 )
 
 const (
-	// The block cache is always allowed at least leastCacheBytes, plus the size of two memtables, plus
-	// 1/cachedShare of the store's size. The share of the store's size is meant for indexes and filters.
+	// The block cache's size limit never falls below the sum of:
+	//   - leastCacheBytes
+	//   - the size of two memtables
+	//   - 1/cachedShare of the store's size, for indexes and filters
 	leastCacheBytes = 16 << 20
 	cachedShare     = 16
 

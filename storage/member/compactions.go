@@ -13,7 +13,8 @@ import (
 // maxPending bounds the number of compactions that wait to take effect.
 const maxPending = 64
 
-// compactions tracks the compactions that core has decided, and makes them effective (docs/protocol.md, 5).
+// compactions holds each compaction from the time the core group applies it until it takes effect in this member's
+// stores (docs/protocol.md, 5).
 type compactions struct {
 	*env
 	backend *backend
@@ -42,8 +43,8 @@ func (c *compactions) decide(rev int64) {
 
 // advance makes a compaction effective once every revision up to it is published.
 func (c *compactions) advance() {
-	// Wait until the revisions are published, not just applied. Publishing a bulk delete reads its events from the
-	// store, so a compaction must not free the deleted versions before then.
+	// Wait until the revisions are published to watchers, not just applied. Publishing a bulk delete reads its events
+	// from the store, so a compaction must not free the deleted versions before then.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -100,7 +101,8 @@ func (c *compactions) wakeScrubber() {
 	}
 }
 
-// lastEffective returns the revision of the last compaction that is effective in all groups.
+// lastEffective returns the revision of the last compaction that has been passed to the groups' stores. Core may
+// already have decided a later one (see compactions.advance).
 func (c *compactions) lastEffective() (rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

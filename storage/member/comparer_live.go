@@ -78,7 +78,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		return c, nil // A member has not answered, or the tied members differ only in old versions.
+		return c, nil // Keep the tie: an answer is missing, or live keys do not break it.
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })

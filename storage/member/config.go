@@ -77,8 +77,8 @@ type Config struct {
 	Clock         clock.Clock
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
-	// History configures which versions are kept after a compaction frees them. If it is nil, an existing history
-	// is deleted.
+	// History configures the history, which keeps old versions of keys after they are compacted. If History is nil, any
+	// existing history is deleted.
 	History *HistoryConfig
 	// Traced means that the contexts of requests may carry a tracing.Request.
 	Traced bool

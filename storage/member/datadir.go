@@ -270,8 +270,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// dir is empty, so it may be just a mount point. If the old log database (LogDir) is not empty, the logs have not
-	// been moved to dir yet.
+	// An empty dir does not prove that the logs have been moved, because it may be just a mount point. Treat the logs
+	// as moved only if their old directory, LogDir, is empty too.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -334,9 +334,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// hasRows is true if log/ holds a log database. An empty log/ is treated as a database only if state/ is also
-		// empty, as it is before a joining member's first start. If state/ has data, an empty log/ is just a mount
-		// point.
+		// hasRows reports whether log/ holds the database that stores the raft logs until they move to raft/. While it
+		// does, a missing raft/ is not an error.
+		//
+		// An empty log/ counts as that database only if state/ is empty too, as it is before a joining member's first
+		// start. If state/ has data, an empty log/ is just a mount point.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -487,9 +489,10 @@ func (d *DataDir) makeDir() error {
 	return nil
 }
 
-// cantSync reports whether err means that a directory's permissions or file system do not allow a sync. makeDir ignores
-// such an error for a parent directory that it has not changed. An earlier process presumably could not change that
-// directory either, so there is nothing to sync.
+// cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
+//
+// makeDir ignores such an error for a parent directory that it has not changed. An earlier process presumably could not
+// change that directory either, so there is nothing to sync.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

@@ -33,8 +33,8 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	// Refuse if a group has applied a multi-group change that is not yet in core's log. This happens if the group
-	// has received a snapshot that is newer than this member's replica of core.
+	// Refuse if a group is ahead of the core group: it has applied a multi-group change that core's log does not
+	// contain yet. This happens if the group has received a snapshot that is newer than this member's replica of core.
 	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > last {
@@ -70,9 +70,9 @@ func (be *backend) forceNewCluster() error {
 	return nil
 }
 
-// mayBeOfOldCluster reports whether a peer may belong to the cluster that this member was in before
-// --force-new-cluster. That cluster's logs differ from this member's, so the raft messages and promises of
-// such a peer must not be accepted.
+// mayBeOfOldCluster reports whether a peer may belong to the cluster that this member left with --force-new-cluster.
+// Such a peer must be refused, because the logs of the two clusters differ. Its raft messages and its promises about
+// closed revisions (docs/protocol.md) do not apply to this member's logs.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
 		return true // Old members may be listed until this member becomes the sequencer.
@@ -83,12 +83,13 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
-// checkNotHalfRestored returns errHalfRestored if --force-new-cluster has left this member in a state from which it
-// must not serve. In such a state, either the member has only part of a multi-group change, or its compacted revision
-// is above its current revision.
+// checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent, as can
+// happen after --force-new-cluster. The member must not serve in either of these cases:
+//   - It has only part of a change that spans several groups.
+//   - Its compacted revision is above its current revision.
 //
-// The check runs when an epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs are
-// applied.
+// The check runs when a sequencer's epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs
+// are applied.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil

@@ -63,8 +63,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the level in the data directory. It is usually there already, but this member may have been given an
-	// outdated level if it joined through a lagging member.
+	// Record the level in the data directory. The directory usually has this level already. It can have an older one if
+	// this member joined through a lagging member.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

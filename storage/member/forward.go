@@ -143,7 +143,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	}
 }
 
-// releaseAnswers delivers the pending answers whose revision is at or below this member's closed revision.
+// releaseAnswers completes each forwarded write once this member has applied everything up to the write's revision.
 func (wp *writePath) releaseAnswers() {
 	shown := wp.pending.takeUpTo(wp.backend.line.Closed())
 	for _, p := range shown {
@@ -171,8 +171,8 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon records that the caller of f has stopped waiting. Abandoned writes must be dropped, or they would pile up
-// while this member's disk stalls.
+// abandon marks f for removal from the list, because its caller has stopped waiting. Without the removal, such writes
+// would pile up while this member's disk stalls.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

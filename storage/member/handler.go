@@ -41,8 +41,8 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// The leader's first promise gives the revision that this member must reach before it serves. Ignore other senders:
-	// a former sequencer may deliver an old promise when it reconnects.
+	// Before this member serves, it must catch up to the closed revision in the first [revline.Promise] from the
+	// leader. Only the leader's promise counts, because a former sequencer may deliver an old one when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}

@@ -175,8 +175,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor picks a voter that is ready to be the next sequencer. It prefers the voter with the longest log in core. It
-// returns 0 if no voter is ready, or if there is no quorum for an election.
+// successor picks a voter that is ready to be the next sequencer. It prefers the voter with the longest raft log in the
+// core group. It returns 0 if no voter is ready, or if there is no quorum for an election.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
@@ -188,7 +188,7 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	candidates := ho.candidates(ctx)
 	ready := make(chan uint64, len(candidates)) // A candidate that is not ready sends 0.
 	for pending := 0; len(candidates)+pending > 0; {
-		// A frozen candidate never answers, so ask the next one too after a tick.
+		// A candidate may hang and never answer. Wait at most one tick for it before also asking the next candidate.
 		var askNext <-chan time.Time
 		if len(candidates) > 0 {
 			id := candidates[0]

@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like HashKV, but always hashes the versions that exist now. It never returns the checksum from before a
-// compaction at rev, so a restart does not change its result.
+// hashNow is like [Member.HashKV], but has no special case for a compaction at rev. It always hashes the versions that
+// exist now, so its result is the same after a restart.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -61,7 +61,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// Wait for the scrubber. If it succeeds, it leaves the compaction's checksum data in scrubber.tail.
+			// Wait for the scrubber to delete the compacted versions. If it succeeds, it leaves their checksum data in
+			// scrubber.tail.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -77,8 +78,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect during this attempt. Retry, so that scrubber.tail can supply the checksum
-		// from before that compaction.
+		// A compaction at rev took effect during this attempt, so hashCopy returned the checksum from after the
+		// compaction. Retry, to get the earlier checksum from scrubber.tail.
 	}
 }
 

@@ -94,7 +94,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// usableFor is like usable, but also returns nil if the history keeps no key of span.
+// usableFor is like usable, but also returns nil if the history is turned off for every key in span.
 func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	if a := kh.usable(); a != nil && a.KeepsAny(span) {
 		return a
@@ -137,9 +137,9 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks h as incomplete if the requested time t is before the member's first timestamp. In that
-// case revisionAt has returned the last revision before that timestamp, and this revision may have been
-// written long after t.
+// noteUnknownTime raises h.Since, which marks the history as incomplete, if this member's timestamps do not reach back
+// to the requested time t. revisionAt resolves such a time to the last revision before the oldest timestamp. That
+// revision may have been written long after t.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -151,8 +151,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// Mark h as incomplete if timestamps were not yet being recorded at time t, or if this group's timestamps for t
-		// may have been deleted.
+		// m is the group's oldest timestamp, and is later than t. Mark h as incomplete in either case:
+		//   - Timestamps were not recorded before m: revision h.From has none, and m belongs to the next revision.
+		//   - m is past its retention, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -208,9 +209,9 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which the member has seen every change of group g. It also returns the time of
-// that revision, if known. afterGap is true if the history also holds older versions, which a gap separates from rev.
-// The history store, a, may be nil.
+// completeFrom returns the revision from which this member has every change of group g, in either the MVCC store or the
+// history store. It also returns the time of that revision, if known. afterGap is true if the history also holds older
+// versions, which a gap separates from rev. The history store, a, may be nil.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -223,8 +224,9 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 	return rev, at, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if the history has lost versions that the response header h
-// reported as available. oldExtent is the history's extent before the read began.
+// checkNotDropped returns ErrVersionsDropped if versions that a read needed were dropped during the read. h is the
+// header of the read's response, and says which versions were available. oldExtent is the history's [extent] before the
+// read began.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -243,8 +245,9 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the value of VersionsHead.NotKept for a read of span that starts at the given revision. The history
-// store, a, may be nil.
+// notKept returns the resources in span that may lack versions because the history is turned off for them. from is the
+// first revision of the read. notKept returns nil if from is not below the compacted revision, or if the history store
+// is nil.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -283,8 +286,9 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Comparing the times is not enough, so compare the revisions too. Many revisions share one timestamp, and
-	// h.SinceTime may be later than the time at which revision h.Since was really written.
+	// Move h.Since forward if the history's age or size limit has deleted newer versions. Compare the revisions as well
+	// as the times, because the times are approximate. Many revisions share one timestamp, and h.SinceTime may be later
+	// than the actual write of revision h.Since.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

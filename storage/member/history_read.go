@@ -45,11 +45,11 @@ type VersionsRequest struct {
 
 // VersionsHead is the header that precedes a sequence of versions.
 type VersionsHead struct {
-	// Revision is the newest revision. From and To are the revisions of the requested moments.
+	// Revision is the newest revision. From and To are the bounds of the request, resolved to revisions.
 	Revision, From, To int64
 	// Since is the revision from which this member's history is complete. It is 0 if no versions are missing.
 	Since int64
-	// SinceTime is the approximate time of the revision in the field Since, or zero if the time is unknown.
+	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
 	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
 	// to the last compaction.
@@ -98,8 +98,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first window of versions before computing h.Since and invoking the begin callback.
-	// That way, h.Since accounts for any versions that the history dropped during the read.
+	// For a single key, delay the begin callback until the first page of versions (see [window]) has been read.
+	// h.Since, the revision from which the history is complete, can then account for versions that were dropped during
+	// the read.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -258,14 +259,14 @@ func prefixEnd(path []byte) []byte {
 	return end
 }
 
-// fill reads the versions that belong in the window w, and adds them to it.
+// fill reads one page of the versions in span into w, starting at w.lo.key.
 func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error {
 	span.Key = w.lo.key
 	if span.Empty() {
 		return nil
 	}
-	// A version is copied to the history before it leaves the state. So read the state first: a version that moves
-	// between the two reads is then found in the history.
+	// Read the MVCC stores first, and the history store second. A compacted version is copied to the history before it
+	// is deleted from its MVCC store. So in this order, a version that moves between the two reads is still found.
 	for _, r := range kh.backend.replicas {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
@@ -294,8 +295,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes versions that only seem to be current at w.head.From. Their keys were deleted during a gap in the
-// history, so the deletions are lost.
+// hideStale removes from w the versions whose keys were deleted during a gap in the history. The history has no record
+// of these deletions, so the versions would otherwise appear to be current at w.head.From.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -303,9 +304,10 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v predates a gap in the history, and has been replaced. If v was still current at w.head.From, it was
-				// replaced after the gap, so its successor is stored. Drop v if there is no such successor: either no
-				// later version exists, or the next version shows that the key was created again.
+				// v predates a gap in the history, so its key may have been deleted during the gap. If v was still
+				// current at w.head.From, it was replaced after the gap, so its successor is stored. Look up the key's
+				// first version after w.head.From. Drop v if there is none, or if that version shows that the key was
+				// created again.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

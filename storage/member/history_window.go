@@ -21,8 +21,8 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 	return p.rev.Compare(rev)
 }
 
-// window collects the requested versions from lo up to hi, within a size limit. Versions may be added in any order,
-// and more than once. The next window begins where this one ends.
+// window is one page of the result of [Member.Versions]. It collects the requested versions in [lo, hi), up to a size
+// limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
 	// changed and visible are copied from the VersionsRequest.
@@ -60,8 +60,9 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether the caller should read the given version from a group's state, and pass it to w.add.
-// REQUIRES: the calls for each key go from its newest version to its oldest.
+// wants reports whether the window needs the given version. If so, the caller should read the version from its group's
+// MVCC store and pass it to w.add.
+// REQUIRES: the versions of each key are offered from newest to oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
 		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
@@ -113,8 +114,9 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the versions. It drops duplicates, and versions that were replaced at or before revision
-// w.head.From. If the remaining versions exceed w.limit, shrink drops the excess and lowers w.hi accordingly.
+// shrink sorts w.all and trims it to about w.limit bytes. It first drops duplicates, and versions that were replaced at
+// or before revision w.head.From. If the rest is still too large, shrink lowers w.hi, which leaves the last versions to
+// the next window.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -130,8 +132,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v may be the version that was current at From. But a later call to w.add may supersede v with a newer
-				// version that is also at or before From. So leave all versions of this key to the next window.
+				// Leave all versions of this key to the next window. The version that was current at From is not known
+				// yet: it may be v, or a newer one that a later call to w.add supplies.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

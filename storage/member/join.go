@@ -156,8 +156,8 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// connectAfterJoin connects this member to the others after it has joined. It returns once core's state, which includes
-// the member list, has arrived.
+// connectAfterJoin connects a newly joined member to the other members. It returns once this member has received the
+// member list, which is part of the core group's state.
 func (ms *membership) connectAfterJoin(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return

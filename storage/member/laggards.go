@@ -18,13 +18,14 @@ import (
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts is how long the leader keeps the log for a silent laggard, in election timeouts.
+	// laggardSilenceTimeouts is the number of election timeouts for which a [laggard] may be silent. After that, the
+	// leader stops keeping log entries for it.
 	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause limits the backoff after a snapshot that took long to fail. Up to this limit, the backoff
-	// is at least as long as the failed attempt.
+	// maxCostlyPause caps the backoff after a snapshot fails slowly. The leader waits at least as long as the failed
+	// attempt took, up to this cap.
 	maxCostlyPause = time.Minute
 )
 
@@ -82,8 +83,10 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of a snapshot, and returns the number of consecutive failures. After a success, it returns
-// the number of failures before that success. It also reports whether the outcome differs from the previous one.
+// end records the outcome of sending a snapshot to l, and returns the number of consecutive failures. After a success,
+// it returns the number of failures before that success.
+//
+// news is true for a success after a failure, and for an error that differs from the previous attempt's.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -99,14 +102,14 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	return l.failures, news
 }
 
-// isKept reports whether l's snapshot is still being sent, and the log is still kept for it.
+// isKept reports whether the leader still retains log entries for l's snapshot, and is still sending that snapshot.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether raft has requested no newer snapshot for l's replica since l was created.
+// isLast reports whether l's snapshot is the most recent one that raft has requested for that replica.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -134,7 +137,7 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for a replica was sent in the given term and has failed. It returns
+// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed. It returns
 // false while a snapshot is being sent. The receiving member reports that case itself (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()

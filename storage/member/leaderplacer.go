@@ -28,7 +28,8 @@ type leaderPlacer struct {
 	electedAt uint64
 	// ledCore reports whether this member led core at the last check.
 	ledCore bool
-	// waitTicks counts the ticks for which this member has led core without being the sequencer.
+	// waitTicks counts the consecutive ticks in which this member led the core group, but either was not the sequencer
+	// or lacked a replica of some group.
 	waitTicks int
 	// warnedSlow is true once the log write in progress has been reported as slow.
 	warnedSlow bool
@@ -66,7 +67,7 @@ func (g *leaderPlacer) loop(ctx context.Context) {
 func (g *leaderPlacer) placeLeaders() {
 	leads := g.backend.core.Status().Leader == g.id.MemberID
 	if leads && !g.ledCore {
-		// This member has just become core's leader. Let it move the groups' leadership without the usual delay.
+		// This member has just become the leader of the core group. Skip the usual delay between leadership transfers.
 		for i := range g.ticksSinceMove {
 			g.ticksSinceMove[i] = g.cfg.ElectionTicks
 		}
@@ -233,9 +234,9 @@ func (g *leaderPlacer) abandonDeposed() {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Count only the ticks for which the former sequencer was silent before the election. Silence after the
-		// election is normal, because followers send each other no raft messages. If the former sequencer was
-		// responsive until the election, keep waiting for its answers: it knows which writes had no effect.
+		// Give up on a member only if it had already been silent for more than half an election timeout when the new
+		// leader was elected. Silence since then proves nothing, because followers send each other no raft messages. A
+		// former sequencer that responded until the election is worth waiting for: it knows which writes had no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

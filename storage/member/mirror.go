@@ -12,11 +12,10 @@ const (
 	MirrorOn    = "on"
 )
 
-// loadMirroring loads MirrorTable from this member's replica of core.
+// loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
 //
-// loadMirroring runs before a write to the table is acknowledged. So the sequencer uses the new value of m.mirroring
-// for all requests that follow the acknowledgement. Requests evaluated with the old value may still be in flight, but a
-// Mirror request waits until they have finished.
+// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new
+// value. Earlier requests may still be in flight. An [evaluate.Mirror] request waits for them to finish.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

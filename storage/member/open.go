@@ -253,7 +253,8 @@ func (m *Member) onAdvance() {
 	m.writes.releaseAnswers()
 }
 
-// onEventsDropped is called when the revision line has dropped buffered events because a group lags behind.
+// onEventsDropped logs a rate-limited warning. [revline.Line] calls it after dropping watch events that it had buffered
+// while waiting for a lagging group.
 func (m *Member) onEventsDropped() {
 	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
 		m.cfg.Logger.Warn("dropped buffered watch events because a raft group lags behind; watches will read them from the database",

@@ -96,8 +96,8 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// This member has never run, so core still has its initial state. ORIGIN is missing because an older release
-	// restored the member.
+	// The ORIGIN file is missing because an older release restored this member. The member has never run, so the core
+	// group still has its initial state. Derive the origin from that state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }

@@ -11,8 +11,8 @@ const (
 	maxProgressKey = 1024
 )
 
-// RequestProgress calls Config.ProgressWanted on the other members. It does not block, and the
-// message may be lost.
+// RequestProgress asks the other voters to send progress notifications to the watches of a resource. Each voter passes
+// key and revision to its [Config.ProgressWanted]. RequestProgress does not block, and the message may be lost.
 func (m *Member) RequestProgress(key []byte, revision int64) {
 	r := m.backend.core.Replicas()
 	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {

@@ -51,7 +51,7 @@ func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval ti
 		timer.Reset(interval)
 		n, err := progress(ctx)
 		if err != nil && isFirst {
-			continue // The request timeout has not passed yet, and an election may be under way.
+			continue // Retry: an election may be under way, and there is still time.
 		}
 		if err != nil || n == last {
 			return

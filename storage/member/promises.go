@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// The promises type sends the sequencer's promises to the other members (docs/protocol.md, 4). Those members use the
-// newest promise to determine how far their replicas lag.
+// The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4). A
+// promise names a revision, and the log index that each group must apply to reach it. The receivers use the newest
+// promise to determine how far their replicas lag.
 type promises struct {
 	*env
 	backend *backend
@@ -58,7 +59,8 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn reports whether replica i lags far behind the log index that the sequencer last announced for its group.
+// lagsIn reports whether replica i is more than group.MaxLeadLag entries behind the sequencer. It takes the sequencer's
+// log index from the newest [revline.Promise].
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

@@ -41,10 +41,11 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. If this leader is the sequencer, the append may be delayed,
-		// because the receiver has to wait anyway for the sequencer's next entry or promise (its announcement of the
-		// closed revision). If another member is the sequencer, the append is urgent, because the sequencer needs the
-		// commit index to answer requests.
+		// An empty append carries only the commit index. It can be delayed if this member is the sequencer, because the
+		// receiver must wait anyway for the sequencer's next entry or closed revision (see [promises]).
+		//
+		// If another member is the sequencer, the append is urgent: that member needs the commit index to answer
+		// requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// If the index is the same as in the previous response, the append was empty. Such a response can wait.

@@ -23,17 +23,18 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads. It is a heldReader, wrapped by Config.Through if that is set.
+	// reader serves clients' reads. It is a [heldReader], so it is safe to use during shutdown. If Config.Through is
+	// set, reader is the wrapper that it returned.
 	reader evaluate.Reader
 	points pointQueue
 }
 
-// Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is
-// set, that revision includes every write acknowledged before the call.
+// Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
+// revision includes every write acknowledged before the call.
 //
-// After reading, Read compares checked.Version with this member's version of checked.Table. If the member's
-// version is newer, Read fails with evaluate.ErrRecordsChanged. For a linearizable read, the member's version includes
-// every table change acknowledged before the call.
+// checked is the version of a table, such as the auth table, that the caller checked the request against. Read fails
+// with evaluate.ErrRecordsChanged if this member has applied a newer version by the end of the read. A linearizable
+// read thus detects every change to the table that was acknowledged before the call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
@@ -90,8 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// Fail if the table that the request was checked against has changed. Test this just before calling w.Begin, or
-	// after the read if w.Begin was not called.
+	// Fail if this member has applied a newer version of the table that the request was checked against. Compare the
+	// versions just before calling w.Begin, or after the read if w.Begin is never called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {

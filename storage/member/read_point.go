@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// pointQueue holds the reads that wait for a read point from the sequencer. Reads that arrive during a call to the
-// sequencer share the next call.
+// pointQueue batches the linearizable reads that must ask the sequencer which state to read (a [revline.Point]). Reads
+// that arrive during one call to the sequencer share the next call.
 type pointQueue struct {
 	mu      sync.Mutex // guards the fields below; no lock is taken after it
 	waiting []*pointWait
@@ -136,9 +136,9 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Append MinCoreIndex. It makes every read wait until core has applied the latest change to the cluster's
-		// records, such as users. Otherwise a member whose replica of core lags could serve a read without knowing that
-		// users have been added.
+		// Append MinCoreIndex. Every read waits until the core group has applied this index, which covers the latest
+		// change to the cluster's records, such as users. Otherwise a lagging member could serve a read without knowing
+		// that users have been added.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errStuck means that this member has reported a revision to clients, and cannot catch up to it soon.
+// errStuck means that this member is behind a revision that it has already reported to clients, and is unlikely to
+// catch up soon.
 var errStuck = errors.New("member: cannot catch up to a revision that this member has already reported to clients")
 
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
@@ -26,24 +27,27 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer has applied every write that it acknowledged, even writes above its closed revision. So it may
-	// be able to read at its present revision without waiting for that revision to close.
+	// A former sequencer may have shown clients a revision above its closed revision. It has applied every write that
+	// it acknowledged, so it may already have all changes to these groups up to the shown revision. If so, read at that
+	// revision without waiting for it to close.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member has already shown a revision to clients, but has not caught up to that revision. Read at an older
-		// one instead. A client may then get a lower header revision than before. Even so, a read within one group
-		// never returns an older version of a key than before.
+		// This member could not catch up to a revision that it has already reported to clients. Fall back to an older
+		// revision at which these groups are complete. A client may then see the header revision go backwards. Even so,
+		// a read within one group never returns an older version of a key than an earlier read did.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision. If this member has already reported a higher revision to clients,
-// closedRevision first waits for that revision to close. The wait is limited, so the result may still be lower.
+// closedRevision returns the closed revision: the revision up to which this member has applied every change.
+//
+// If the member has already reported a higher revision to clients, closedRevision first waits to catch up. That wait
+// can time out, so the result can still be below the reported revision.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -56,8 +60,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Unlike the wait above, this one has no timeout: no revision can be read until the closed revision reaches the
-	// compacted revision.
+	// Wait until this member has applied everything up to the compacted revision. This wait has no timeout, because
+	// there is no older revision that could be read instead.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
@@ -78,7 +82,8 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether the closed revision has stopped advancing and is not worth waiting for.
+// isStuck reports whether this member has stalled, so that a read should not wait for it to catch up. Progress is
+// measured by the closed revision, up to which this member has applied everything.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {

@@ -15,8 +15,8 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the closed revision in the first promise that this member received from core's leader (see
-	// promises.go). The member has caught up once it reaches this revision.
+	// firstPromise is the revision that this member must reach to count as caught up. It comes from the first
+	// [revline.Promise] that the core group's leader sends to this member, and is 0 until then.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
@@ -83,8 +83,9 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the cluster's current records, such as its users. Reaching the revision in
-// readiness.firstPromise is not enough, because a change of records has no revision.
+// awaitRecords waits until this member has the cluster's current records, such as its users. A change to the records
+// has no revision. So a member that has caught up by revision (see readiness.firstPromise) may still lack such a
+// change.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
@@ -92,8 +93,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. Each retry would fetch a newer position to wait for, and a lagging member might never
-	// catch up.
+	// Wait without a timeout. After a timeout the caller would retry with a newer log position, so a lagging member
+	// might never reach its target.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

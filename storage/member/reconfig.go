@@ -47,7 +47,8 @@ type reconfig struct {
 
 	// changeSem serializes membership changes, because raft accepts only one at a time.
 	changeSem chan struct{}
-	// unsettled is set while core's log may hold a change that has not been applied yet.
+	// unsettled is set while the outcome of a proposed membership change is unknown. The change may still be in the
+	// core group's log, waiting to be applied.
 	unsettled atomic.Bool
 }
 
@@ -59,8 +60,8 @@ type memberChange struct {
 	// Publish is set if Kind is UpdateMember and the change sets the member's name and client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again means that an earlier attempt had an unknown outcome. If that attempt made the change, this attempt
-	// succeeds too.
+	// Again marks a retry after an attempt whose outcome is unknown. If the change turns out to be applied already, the
+	// retry succeeds without repeating it.
 	Again bool `json:"again,omitempty"`
 }
 
@@ -130,8 +131,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveLinearizableMembers implements LinearizableMembers on the sequencer. It first confirms the sequencer's epoch.
-// That guarantees that the sequencer has applied every acknowledged membership change.
+// serveLinearizableMembers implements LinearizableMembers on the sequencer. It first confirms that this member is still
+// the sequencer. That guarantees that the member has applied every acknowledged membership change.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -267,9 +268,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
 		// The sequencer must not remove itself, so first hand its role to another member.
 		//
-		// The groups may still need the vote of a member that is being removed. So that member must keep running
-		// until the sequencer has applied the removal in every group. If it stopped earlier in a cluster of two, the
-		// remaining member might never learn that the removal is committed.
+		// A removed member must keep running until the sequencer has applied the removal in every group, because the
+		// groups may still need its vote. Otherwise, in a cluster of two, the remaining member might never learn that
+		// the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)

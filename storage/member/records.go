@@ -122,9 +122,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The read below may miss a concurrent change, but stale rows do not stay in the cache. After applying a change,
-	// core invalidates the table under rs.mu. This function runs with rs.mu held, so the invalidation comes after it
-	// returns.
+	// Holding rs.mu keeps stale rows from staying in the cache. The read below may miss a change that the core group is
+	// applying. But the group then invalidates the cached table, and needs rs.mu to do so. The invalidation therefore
+	// comes after this function has stored the rows.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -187,8 +187,8 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// wp.do waits only until this member has reached the answer's revision. A write of records has no revision,
-	// so wait here until this member has applied the write.
+	// Wait until this member has applied the write. wp.do does not ensure this: it waits for a revision, and writing
+	// records creates no revision.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

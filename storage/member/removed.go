@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Before refusing a removed member's connections, flush the state, so that the removal is durable in every group. A
-	// refused member stops, and then no group can get its vote or its commit index.
+	// Flush the state before refusing a removed member's connections, so that the removal is durable in every group.
+	// The removed member stops once it is refused. After that, no group can get its vote or learn its commit index.
 	//
-	// While a group still needs the removed member, neither refuse the member nor flush. A flush would erase the
-	// member's address from disk, so the group could not reach the member after a restart.
+	// While a group still needs the removed member, neither refuse it nor flush. A flush would erase the member's
+	// address from disk, so the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err

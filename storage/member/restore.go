@@ -165,8 +165,8 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// If top is listed in its parent directory but Stat fails, top is a broken symbolic link. The cleanup must not
-	// remove it.
+	// Refuse a broken symbolic link, because the cleanup must not remove it. Such a link is listed in its parent
+	// directory, but Stat fails on it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
 		if _, err := fsys.Stat(top); err != nil { // If Stat succeeds, another process has just created the path.
 			return nil, errBrokenLink(top)

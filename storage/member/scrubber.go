@@ -56,7 +56,8 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	defer s.backend.cache.LimitGrowth()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
-		// The scrub finds deleted keys by their tombstones, so write the missing tombstones first.
+		// A bulk delete writes its tombstones in the background. Finish writing them first, because the scrub finds
+		// deleted keys by their tombstones.
 		if err := s.backend.finishDeletes(ctx, to); err != nil {
 			if ctx.Err() != nil {
 				return nil
@@ -81,8 +82,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// saveHashTail saves checksum data for the versions that are about to be deleted. HashKV needs this data to return the
-// same checksum at rev as before the compaction.
+// saveHashTail hashes the changes up to rev before the scrubber deletes them, and saves the result in s.tail. This lets
+// HashKV return the same checksum for rev before and after the compaction.
 func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil

@@ -21,8 +21,8 @@ type sequencerLink struct {
 	local *sequencer.Sequencer
 	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
-	// recordsIndex is an index that core has applied. It is at or after the last entry that changed a table of
-	// records.
+	// recordsIndex is an applied log index of the core group. A replica that has reached this index has the latest
+	// change to the cluster's records, such as its users.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier

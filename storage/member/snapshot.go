@@ -20,11 +20,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes the store in etcd's snapshot format. It passes the snapshot's size to begin, which returns the
-// destination.
+// Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size to obtain the writer.
 //
-// The snapshot holds all groups at one revision, and includes every write acknowledged before the call. If there is
-// no quorum, the snapshot is taken at this member's closed revision, and may lack some of these writes.
+// The snapshot holds all groups at one revision. If a quorum is reachable, it includes every write acknowledged before
+// the call. Otherwise it may lack the latest writes: it is taken at this member's closed revision, up to which the
+// member has applied every change.
 func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
 	if !m.hold() {
 		return group.ErrStopped

@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion identifies one version of a table of records. A request carries the version that it was checked
-// against. The zero value means that there was no check.
+// A TableVersion identifies one version of a table of cluster records, such as the table of users and roles. A request
+// carries the version against which its permissions were checked, so that the member can detect a later change of the
+// table. The zero value means that there was no check.
 type TableVersion struct {
 	Table   string
 	Version int64

@@ -20,8 +20,7 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the missing tombstones. Nothing waits for these tombstones except compactions, snapshots and
-// backups.
+// loop writes the tombstones that bulk deletes have deferred. Only compactions, snapshots and backups wait for them.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {

@@ -95,8 +95,8 @@ func (tr *truncator) truncate() error {
 // files, so one old entry of a quiet group could otherwise pin all later writes of the other groups.
 const maxCatchUpBytes = 256 << 20
 
-// truncatableUpTo returns the index up to which a log may be truncated. The result is at most maxIndex. Entries up to
-// maxIndex are already applied to the state.
+// truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.
+// REQUIRES: the entries up to maxIndex are applied to the state.
 func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	if rep.Replicas().Alone() {
 		return maxIndex

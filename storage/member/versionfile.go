@@ -11,9 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A data directory's format is the newest format level (group.Formats) that the directory may contain. The format
-// starts at the cluster's level, and is raised before any member writes a newer format. A binary refuses a directory
-// whose format it cannot read.
+// The file VERSION records the format of a data directory: the newest level ([group.Formats]) that its data may use. A
+// binary refuses the directory if it cannot read that level.
+//
+// The recorded level starts as the cluster's level. It is raised before any member writes data at a newer level.
 
 // maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
 const maxVersionBytes = 1 << 16

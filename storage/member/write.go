@@ -9,11 +9,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// writePath submits writes to their groups, or forwards them to the sequencer.
+// writePath submits writes to their raft groups if this member is the sequencer, which assigns revisions. Otherwise it
+// forwards them to the sequencer.
 //
-// Every write goes through a WriteBatch, which never blocks. The steps that may block are in writePath.do: waiting for
-// a sequencer, reading a table of records, counting the keys of a range, running a multi-group request, and waiting for
-// a compaction.
+// Every write goes through a [WriteBatch], which never blocks. All steps that can block are in writePath.do:
+//   - waiting for a sequencer
+//   - reading cluster records, such as the auth table
+//   - counting the keys of a range
+//   - running a request that spans several groups
+//   - waiting for a compaction
 type writePath struct {
 	*env
 	backend     *backend
@@ -31,10 +35,12 @@ type writePath struct {
 // Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
 // error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// If the caller has checked the request against a table of records, such as the auth table, the last argument is the
-// version of that table. If that version was already outdated before the call, Do fails with
-// evaluate.ErrRecordsChanged. The sequencer first checks the version, and then evaluates the request. If the table
-// changes between these two steps, the request is treated as if it had run before the change.
+// The caller may have validated the request against an internal table, such as the auth table. In that case, checked is
+// the table version that the caller used. Do fails with [evaluate.ErrRecordsChanged] if that version was already
+// outdated before the call.
+//
+// The table can still change after the sequencer has compared the versions, and before it evaluates the request. The
+// request is then treated as if it had run before the change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }
@@ -92,8 +98,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // applied every write that was acknowledged in earlier epochs.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check the table version on every attempt. Counting the keys to delete may take a long time, and the table can
-		// change meanwhile.
+		// Fail if the request was checked against a table, such as the auth table, that has changed since. Repeat this
+		// test on every attempt, because the call of wp.count between attempts may take a long time.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}

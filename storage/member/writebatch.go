@@ -24,15 +24,17 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch. checked is the version of the table of records, such as the auth table, that the
-// request was checked against. Add returns false, and the caller must use Member.Do instead, if:
-//   - the request is not a put, a delete or a transaction;
-//   - the request deletes a range of keys, or touches several groups;
-//   - this member may have been replaced as the sequencer while its process was paused;
-//   - the table may have changed since the check.
+// Add adds a request to the batch, and reports whether it did. If the caller checked the request against a table of
+// records, such as the auth table, checked is the version of that table.
 //
-// If Add returns true, the caller must later call either Member.ObserveWrite or Member.ObserveAbandonedWrite. It must
-// also check the outcome with MustRetry.
+// Add returns false in these cases, and the caller must then use [Member.Do]:
+//   - The request is not a put, a delete or a transaction.
+//   - The request deletes a range of keys, or touches several groups.
+//   - This process was paused, and another member may have become the sequencer meanwhile.
+//   - The table may have changed since the check.
+//
+// If Add returns true, the caller must check the write's outcome with [MustRetry]. It must also call either
+// [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 	wp := b.writes
 	switch {
@@ -107,7 +109,7 @@ func (b *WriteBatch) Submit() {
 	}
 }
 
-// ObserveWrite updates the metrics for p, a write in a WriteBatch that has finished.
+// ObserveWrite updates the metrics for p, a finished write from a WriteBatch.
 func (m *Member) ObserveWrite(p *group.Proposal) {
 	res, err := p.Outcome()
 	m.metrics.endWrite(p.Op, res, err)

@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record (records.go). The version of each table is stored like a record with an
-	// empty row name, so Keep is called for it too. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). It is also called with an
+	// empty row name, to ask whether to keep the table's version. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -169,8 +169,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the lease attachments ('a' rows) that remain only because the bulk delete d is still pending. A row
-// stays if its key is attached to d.Lease at the backup's revision.
+// detach deletes the stale lease attachments ('a' rows) of d.Lease, which remain because the bulk delete d has not
+// finished. It keeps a row if the key is still attached to d.Lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// The version just deleted may have shared its 'a' row (the lease attachment) with the key's surviving
-	// version. So if the surviving version has a lease, write its 'a' row again.
+	// If the key's surviving version has a lease, write its lease attachment ('a' row) again. The dropped version may
+	// have had the same lease, in which case the row was deleted above.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -262,8 +262,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Write the row that joins g to the lease, even if the lease was found above. The original lease may have been
-		// revoked and its ID reused, in which case the row may be missing.
+		// Record in the core group that group g may attach keys to this lease (the 'j' row). The row can be missing
+		// even if the lease exists: the original lease may have been revoked, and its ID reused.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

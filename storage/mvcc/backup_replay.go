@@ -14,8 +14,8 @@ import (
 //
 // Run a Replay before the raft logs are created. After Finish, call Adopt again with the new revision.
 type Replay struct {
-	// rows batches the writes. For each group, rows.written counts the bytes that have not been added to
-	// Applied.Written yet.
+	// rows batches the writes. rows.written counts the bytes that the replay has added to each group, until
+	// Replay.stores adds them to the group's Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64

@@ -16,7 +16,8 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows receives the versions and their index rows. It is the same batch as pb, except in a long entry (long_entry.go).
+	// rows is the Pebble batch for key versions and their index rows. It equals pb, unless the entry is too large for
+	// one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
 	// written counts the bytes of the long entry that are already committed.
@@ -26,7 +27,8 @@ type Batch struct {
 	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
 	// may have.
 	main, sub int64
-	// time is the timestamp of the entry's next revision, in Unix milliseconds, or 0 if that revision has none.
+	// time is the timestamp to store with the next revision in the log entry, in Unix milliseconds. It is 0 if there is
+	// none to store.
 	time int64
 
 	// indexed counts the events in out that already have a row in the revision index.
@@ -108,8 +110,8 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange records that a lease was granted, revoked or checkpointed, or that a group was added to or
-// removed from the groups that may attach keys to the lease.
+// LeaseChange records a grant, revocation or checkpoint of a lease. It can also record a change to the set of groups
+// that are allowed to attach keys to the lease.
 type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
@@ -359,8 +361,10 @@ func (b *Batch) SetDecision(id uint64, others []byte) error {
 	return b.setMeta(metaDecision, append(row, others...))
 }
 
-// SetClosed stores the member's closed revision, for Store.Closed. REQUIRES: every group has
-// already committed its changes up to rev.
+// SetClosed records that this member has applied everything up to rev, in all groups. [Store.Closed] returns the
+// recorded revision.
+//
+// REQUIRES: every group has already committed its changes up to rev.
 func (b *Batch) SetClosed(rev int64) error {
 	return b.setMetaRevision(metaClosed, rev)
 }
@@ -436,8 +440,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch in two cases: the batch has BulkDeletes, or it removes lease attachments ('a'
-// rows) that a BulkDelete may still need.
+// commitBulk commits a batch that has BulkDeletes or detached keys. It also deletes the lease attachments ('a' rows) in
+// b.detached, except those that a BulkDelete still needs.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()

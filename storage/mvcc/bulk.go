@@ -122,13 +122,15 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in l may need the 'a' row that attaches key to lease. A BulkDelete of
-// a lease finds its keys through these rows.
+// mayUseRow reports whether a BulkDelete in l may need the lease attachment ('a' row) of the given lease and key. A
+// BulkDelete that revokes a lease reads these rows to find the lease's keys.
 func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs is like mayUseRow, but ignores any BulkDelete that has already processed the given key.
+// needs reports whether a BulkDelete in l still needs the row that attaches key to lease. Unlike mayUseRow, it ignores
+// a BulkDelete that has already processed key.
+//
 // REQUIRES: Store.commitMu is held.
 func (l bulkDeletes) needs(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
@@ -169,7 +171,8 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator. It also returns the pending BulkDeletes, whose tombstones may be missing from the iterator.
+// view opens an iterator, and returns it with the list of pending BulkDeletes. The iterator might not see their
+// tombstones, which are written later.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
@@ -189,7 +192,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 	}
 }
 
-// addIngestedBulk adds the BulkDeletes of an upcoming ingest to the pending list, without duplicates.
+// addIngestedBulk adds the BulkDeletes of a received snapshot to the store's pending list, and drops duplicates. It is
+// called before the snapshot's rows are ingested.
 func (s *Store) addIngestedBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)

@@ -52,8 +52,8 @@ func (n *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled means that keys cannot be counted now, because a long entry is being applied or the revision being
-// counted has just been compacted. The caller should retry.
+// ErrUnsettled means that keys cannot be counted now, and that the caller should retry. Either a large log entry is
+// only partly applied (see long_entry.go), or the revision to count at has just been compacted.
 var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
 // Select counts the keys of a selection at the newest applied revision.
@@ -189,8 +189,8 @@ func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Se
 	n = old
 	n.At = s.head() // Read the head first, so that no change up to n.At is missed below.
 	keys := map[string]struct{}{}
-	// Limit the changes to about a sixteenth of the keys, because processing one change costs about as much as
-	// scanning sixteen keys.
+	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
+	// because processing one change costs about as much as scanning sixteen keys.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

@@ -26,7 +26,7 @@ type bulkKeys struct {
 	// earlier holds the pending BulkDeletes whose revisions are lower than d's.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator also stop at attached keys that d does not delete.
+	// visitSpared makes the iterator visit every key attached to the lease, even if d does not delete the key.
 	visitSpared bool
 	// spared is set if d does not delete the current key.
 	spared bool
@@ -185,8 +185,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from the scan until d.at is updated. When a batch detaches a key from the lease, it
-		// reads d.at to decide whether d still needs the key's 'a' row (bulkDeletes.needs).
+		// NB: for a lease, hold s.commitMu from the scan until d.at, the last key processed, is updated. A batch that
+		// detaches a key from the lease compares the key with d.at. This tells the batch whether d still needs the row
+		// that attaches the key to the lease (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -212,8 +213,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the key survives the BulkDelete, even though a lease attachment (an 'a' row) links the key
-	// to the BulkDelete's lease.
+	// spared is set if the BulkDelete does not delete the key. The key was found through a stale lease attachment (an
+	// 'a' row): before the BulkDelete, the key was already deleted or had left the lease.
 	spared bool
 }
 
@@ -242,8 +243,9 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes tombstones for the next keys of d. exhausted means that d has no further keys.
-// laterDeletes holds the pending BulkDeletes after d.
+// writeTombstones writes tombstones for the next batch of d's keys, and skips the spared ones. exhausted must be set if
+// this is d's last batch. laterDeletes holds the pending BulkDeletes after d.
+//
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {
 	b := s.db.NewBatch()
@@ -277,8 +279,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted deletes the 'a' rows that attach the given keys to leases. A row stays if a later BulkDelete
-// needs it, or if its key was put again with the same lease.
+// detachDeleted deletes the lease attachments ('a' rows) of the given keys. It keeps a row if a later BulkDelete may
+// need it to find the key, or if the key was put again with the same lease.
+//
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
 	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
@@ -318,12 +321,13 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether the key at seek was put with the given lease at or after minRev. Such a key may
-// still need its 'a' row.
+// attachedAgain reports whether the key at seek was put with the given lease at or after minRev. If so, the 'a' row
+// that attaches the key to the lease may still be needed.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions, newest first, and stop after the first version that is fully applied. Checking
-	// only the newest version is not enough, because it may come from a long entry that is still being applied.
-	// The rest of that entry may hold a BulkDelete, which is not pending yet but will need the 'a' row
+	// Check the key's versions, newest first, up to and including the first one at or below the applied revision.
+	//
+	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
+	// The rest of that entry may contain a BulkDelete that needs the 'a' row. The caller cannot see that BulkDelete yet
 	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())

@@ -189,7 +189,7 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	return data, nil
 }
 
-// recordAt reads the 'k' row of key at exactly rev. seek is the engine key of that row.
+// recordAt returns the encoded version of key at exactly rev. seek is the engine key of that version's row.
 func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, error) {
 	if !data.SeekPrefixGE(seek) || string(data.Key()) != string(seek) {
 		if err := data.Error(); err != nil {

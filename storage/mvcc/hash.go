@@ -36,7 +36,8 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Check for a compaction only after opening the walk. If the check passes, the walk has every version it needs.
+	// Check for a compaction only after opening w, which holds a view of each store. If rev is not compacted now, those
+	// views contain every version to be hashed.
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}

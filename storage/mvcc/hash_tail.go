@@ -2,11 +2,11 @@ package mvcc
 
 import "context"
 
-// HashTail holds the checksum of the changes in (From, To]. The checksum is computed before any of these
-// changes are scrubbed. It lets a member report the hash at To even after a compaction at To, as etcd does.
+// HashTail lets a member report the hash at revision To even after a compaction at To, as etcd does. It holds the
+// checksum of the changes in (From, To], computed before [Store.Scrub] deletes any of them.
 //
-// The full hash also covers older versions that are still live at To. These versions survive the compaction, so
-// HashKV reads them from the stores.
+// The hash at To also covers the older versions that are still live at To. These versions survive the compaction, so
+// [HashTail.HashKV] reads them from the stores.
 type HashTail struct {
 	// From is the revision of the previous compaction.
 	From int64
@@ -15,15 +15,16 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum also covers the versions up to From, and so is the complete hash. This is needed if
-	// the store has no live key at revision To. In that case the hash includes old versions that the compaction
-	// deletes, so HashKV could not read them later.
+	// isFullHash is set if sum is the complete hash, including the versions up to From. This is needed if no key exists
+	// at revision To. In that case the hash covers old versions that the compaction deletes, so HashKV could not read
+	// them later.
 	isFullHash bool
 }
 
-// NewHashTail returns the HashTail for a compaction at the given revision. It returns nil if a scrub has already
-// deleted some of the changes to be hashed. This can happen if the member restarts during a scrub.
-// REQUIRES: all changes up to the revision are applied, and no scrub is running.
+// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. It returns nil if
+// [Store.Scrub] has already deleted some of these changes. This can happen if the member restarts during a scrub.
+//
+// REQUIRES: all changes up to the given revision are applied, and no scrub is running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -65,8 +66,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at t.To as it was before the compaction. compactedRev must return the current
-// compacted revision.
+// HashKV returns the hash at revision t.To, as if the store had not been compacted at t.To. compactedRev must return
+// the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

@@ -183,7 +183,8 @@ type Head struct {
 	Mod, Create, Version, Lease int64
 }
 
-// appendRecord encodes a 'k' row. The encoding is never empty, because an empty row is a tombstone.
+// appendRecord encodes a version of a key as a row of tableData. The encoding is never empty, because an empty row is a
+// tombstone.
 func appendRecord(dst []byte, h Head, value []byte) []byte {
 	dst = binary.AppendUvarint(dst, uint64(h.Create))
 	dst = binary.AppendUvarint(dst, uint64(h.Version))

@@ -81,8 +81,8 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn for each lease and each group that has joined it. A group that has joined a lease may attach
-// keys to it (Effects.LeaseJoin).
+// Joins calls fn for each pair of a lease and a group that may attach keys to that lease. [Effects.LeaseJoin] records
+// these pairs.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {

@@ -20,14 +20,16 @@ import "errors"
 // of about this size.
 const defaultLongBytes = 16 << 20
 
-// SetLongBytes sets the threshold for long entries: an entry is long if its effects exceed n bytes.
-// SetLongBytes must be called before the store is used.
+// SetLongBytes sets the size above which a log entry counts as long. The effects of a long entry are written in several
+// batches of about n bytes. SetLongBytes must be called before the store is used.
 func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 
-// IsLong reports whether effects of the given size need a Batch of their own.
+// IsLong reports whether a log entry is so large that it needs its own [Batch]. bytes is the size of the entry's
+// effects (its encoded writes).
 func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
-// IsPartlyApplied reports whether the store holds rows of a long entry that is not applied yet.
+// IsPartlyApplied reports whether an entry that takes several batches (see [Store.IsLong]) has been written only in
+// part.
 func (s *Store) IsPartlyApplied() (bool, error) {
 	unfinished, err := s.readMetaRevision(metaUnfinished)
 	return unfinished > s.Revision(), err
@@ -40,7 +42,8 @@ func (b *Batch) beginLong() {
 	b.rows, b.long = b.store.db.NewBatch(), true
 }
 
-// maybeWriteLong commits the pending rows of a long entry once their size reaches longBytes.
+// maybeWriteLong commits the rows collected so far, once they reach longBytes. This splits a large log entry (see
+// [Store.IsLong]) into several writes.
 func (b *Batch) maybeWriteLong() error {
 	if b.rows.Len() < b.store.longBytes {
 		return nil
@@ -63,15 +66,16 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong commits the remaining rows of a long entry. It deletes the metaUnfinished row once the entry is complete.
+// endLong commits the remaining rows of a long entry, one that is written in several batches (see [Store.IsLong]). Once
+// the entry is complete, endLong deletes the metaUnfinished marker.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
-	// Keep the metaUnfinished row if this batch has not reached the partly written entry yet. That can happen when the
-	// log is replayed after a restart.
+	// The metaUnfinished row marks a long entry that is only partly written. Keep the row until a batch reaches that
+	// entry. After a restart, the replay of the log may apply earlier entries first.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -22,8 +22,8 @@ const (
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
-	// metaDecision: core's last multi-group decision. The row holds an 8-byte ID, followed by the effects on
-	// the other groups in the format of core's log.
+	// metaDecision: the last multi-group decision, a log entry in which the core group commits a change to several
+	// groups. The row holds the decision's 8-byte ID. The effects on the other groups follow, encoded as in that entry.
 	metaDecision = "decision"
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.

@@ -266,9 +266,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row holds the value and the numeric fields. Like protobuf, the row encodes numbers as varints, so
-	// these fields take no more space in a KeyValue than the whole row does. The KeyValue adds only tags, lengths, the
-	// key and the mod revision.
+	// The stored row's length bounds the encoded size of the value, the create revision, the version and the lease.
+	// This holds because the row encodes numbers as varints, as protobuf does. A KeyValue adds only the key, the mod
+	// revision, tags and lengths.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -26,11 +26,13 @@ func (s *Store) HasScrubbed(rev int64) bool {
 	return done >= rev || !s.ScrubPending()
 }
 
-// Scrubbed returns the revision up to which Scrub has run. Versions below it may be missing.
+// Scrubbed returns the revision up to which [Store.Scrub] has deleted compacted versions. Older versions may be
+// missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom is like Scrubbed, but counts a step of Scrub that is still in progress as done. Call it after a read.
-// The read has seen every version that was current at or after the returned revision.
+// CompleteFrom returns the revision from which the store is complete: Scrub has deleted no version that was current at
+// or after that revision. Unlike [Store.Scrubbed], the result rises before Scrub deletes the versions. Call it after a
+// read to learn from which revision that read was complete.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -64,8 +66,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits the number of steps in a round of Scrub. Larger rounds make Scrub faster, because more of
-// a round's lookups fall into the same Pebble block.
+// roundSteps limits the size of one round of Scrub (see scrubSome), in steps of stepRows rows. Larger rounds are
+// faster, because more of their lookups hit the same Pebble block.
 const roundSteps = 32
 
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
@@ -119,8 +121,8 @@ type scrubRound struct {
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the revision that findAllReplaced passes to Keeper.EndRound. By the end of this round, the keeper
-	// will have received every version that is freed at or below that revision.
+	// keptUpTo is the argument for [Keeper.EndRound]. When the round ends, the keeper has received every version that a
+	// compaction at keptUpTo would delete.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
 	// revision of the previous round, because the tombstones of that revision have not been deleted yet.
@@ -131,10 +133,11 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes is the number of bytes passed to the Keeper. maxBytes is the limit for keptBytes.
+	// keptBytes counts the bytes that this round has passed to the [Keeper]. If it exceeds maxBytes, the round starts
+	// over with fewer changes.
 	keptBytes, maxBytes int64
-	// tombstones holds the deletions of the latest scrubbed revision. Their rows stay until a step moves past
-	// that revision.
+	// tombstones holds the key deletions at the last scrubbed revision. Their rows are removed only when the scrub
+	// moves on to a later revision.
 	tombstones []*scrubChange
 }
 
@@ -148,7 +151,7 @@ type scrubChange struct {
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
-	// tombstone is set if the change is a deletion. Scrub then removes the change's own row as well.
+	// tombstone is set if the change is a deletion. Scrub then removes the tombstone as well as the replaced version.
 	tombstone bool
 }
 
@@ -177,8 +180,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
 var errTooMuch = errors.New("mvcc: too many bytes of compacted versions to save to the history in one batch")
 
-// withinKeeperLimit calls fn with the number of changes that fn may examine. If fn hands too many bytes to the
-// Keeper, withinKeeperLimit retries fn with a lower number.
+// withinKeeperLimit runs fn so that the round stays within [Keeper.MaxRoundBytes]. The argument of fn is the number of
+// changes to examine, and is at most limit. If fn returns errTooMuch, it is called again with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -205,7 +208,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced finds the replaced versions in the given iterator's view, and passes them to the Keeper.
+// findAllReplaced finds the old version that each change in r.changes has replaced, and passes these versions to the
+// [Keeper], if any. It reads through a clone of the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -328,8 +332,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	return nil
 }
 
-// keep offers the iterator's current version to the Keeper. freedAt is the lowest compaction revision that
-// frees the version.
+// keep passes the version at the iterator to the [Keeper], if the Keeper wants it. A compaction at revision freedAt or
+// higher frees the version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, freedAt) {
@@ -357,7 +361,7 @@ type scrubStep struct {
 	freed int64
 }
 
-// step takes the next few changes from r.changes, and deletes the versions that they free.
+// step takes the next few changes from r.changes, and deletes the older versions that those changes replaced.
 func (r *scrubRound) step(stepRows int) error {
 	step := scrubStep{batch: r.store.db.NewBatch()}
 	defer func() { _ = step.batch.Close() }()
@@ -406,7 +410,8 @@ func (r *scrubRound) dropTombstones(step *scrubStep, rev int64) error {
 	return nil
 }
 
-// delete deletes the 'k' row and the 'r' row of a version. size is the size of the 'k' row's value.
+// delete deletes a version's data ('k' row) and its entry in the revision index ('r' row). size is the size of the 'k'
+// row's value.
 func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int) error {
 	g := r.store.group
 	err := step.batch.DeleteSized(g.dataKey(nil, key, rev), uint32(size), nil)

@@ -25,12 +25,12 @@ type Keeper interface {
 	// version. For a put, this is the revision of the key's next change. For a tombstone, it is the tombstone's
 	// revision plus one.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives the key, the revision and the 'k' row of a version. key and record are valid only during
-	// the call.
+	// Keep receives a version. record is the version's encoded metadata and value (its 'k' row), and is empty for a
+	// tombstone. key and record are valid only during the call.
 	Keep(key []byte, rev Revision, record []byte)
-	// EndRound is called at the end of a round. By then, the Keep method has received every version that is freed at or
-	// before the given revision. The scrub may delete these versions as soon as EndRound returns. So before returning,
-	// the Keeper must make them durable, or accept that they may be lost.
+	// EndRound ends a round. By then, Keep has received every version that a compaction at the given revision would
+	// delete. The scrub may delete these versions as soon as EndRound returns. To avoid losing them, the Keeper must
+	// make them durable before it returns.
 	EndRound(to int64)
 }
 

@@ -7,12 +7,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// One revision may delete ten million keys, too many to scrub in one batch. Such a long revision is scrubbed in many
-// steps.
+// This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
+// million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// Older revisions are unreadable after the first step. The first step therefore records the long revision as scrubbed,
-// although more steps remain. A crash may leave those steps undone, so the first scrub after Open starts one revision
-// early.
+// The first step already records the long revision as scrubbed, because it makes the older revisions unreadable. A
+// crash may leave the remaining steps undone. So the first scrub after Open starts one revision before the recorded
+// one.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -23,7 +23,8 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong ends the round just before the given main revision, which has too many changes for one round.
+// cutLong shortens the round so that it ends at revision main-1. It is called if revision main has too many changes for
+// one round.
 func (r *scrubRound) cutLong(main int64) {
 	// If no earlier revision is left to scrub, this round is empty, and scrubLong will scrub the long revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
@@ -36,10 +37,11 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the single revision from+1. It returns early if an ingest replaces the rows.
+// scrubLong scrubs revision from+1, which has too many changes for one round. It returns early if the store ingests a
+// snapshot in the meantime.
 func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// The first pass gives all freed versions to the Keeper, and the second pass deletes them. This way, the Keeper
-	// has the whole revision before anything is deleted.
+	// Make two passes, so that the [Keeper] has all of the obsolete versions before any is deleted. The first pass only
+	// hands them to the Keeper. The second pass has a nil Keeper, and deletes them.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -115,8 +117,10 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong takes the next few changes from r.changes, and deletes the versions that those changes made obsolete. It
-// returns false if an ingest has replaced the rows.
+// stepOfLong runs one step of scrubLong. It takes the next few changes from r.changes, and deletes the versions that
+// they made obsolete. In the Keeper's pass it deletes nothing.
+//
+// stepOfLong returns false if a snapshot has been ingested since the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()

@@ -24,15 +24,17 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// scrubbing is the next value of Store.scrubbed. It is set before the versions are deleted.
+	// scrubbing is like scrubbed, but advances before the versions are deleted rather than after. See
+	// [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while a long revision is being scrubbed in steps. That revision is already recorded as
-	// scrubbed, although some steps remain (scrublong.go).
+	// partlyScrubbed is set while [Store.Scrubbed] reports a revision that is only partly scrubbed. A revision with too
+	// many changes for one batch is scrubbed in several steps, and the first step already records it as scrubbed
+	// (scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
-	// roundChanges limits the number of changes in a round of Scrub, so that the round stays within the
-	// Keeper's size limit. It is 0 if there is no limit.
+	// roundChanges limits how many changes Scrub examines in one round, or is 0 for no limit. Scrub adjusts it so that
+	// the versions passed to the [Keeper] fit in Keeper.MaxRoundBytes.
 	roundChanges int
 	// scrubMu is held by WriteTombstones, ForgetTimes, Ingest.Commit, and each step of Scrub.
 	// Lock order: scrubMu, then commitMu.
@@ -52,8 +54,8 @@ type Store struct {
 	// bulk holds the pending BulkDeletes (bulk.go). Once Open has returned, a goroutine must hold commitMu to
 	// change this field. The applying goroutine may hold scrubMu instead.
 	bulk atomic.Pointer[bulkDeletes]
-	// missingTombstones holds the value that MissingTombstones returns. Changing it requires the same locks as
-	// changing Store.bulk.
+	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
+	// locks as changing Store.bulk.
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
@@ -124,11 +126,10 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions changes when a compaction takes effect: at the call of Compact, instead of when the store
-// applies the compaction's entry. The delay gives the other groups time to reach the compaction's revision.
+// DeferCompactions makes each compaction wait for a call of [Store.Compact]. By default, a compaction takes effect as
+// soon as the store applies its log entry. The delay gives the other groups time to reach the compaction's revision.
 //
-// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in
-// the log.
+// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -172,8 +173,9 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the ID of the last multi-group decision, and its effects on the other groups
-// (Batch.SetDecision). The ID is 0 if there has been no decision.
+// Decision returns the ID of the last decision, and its encoded effects on the groups other than core (see
+// [Batch.SetDecision]). The ID is 0 if there has been no decision. A decision is an entry in the core group's log that
+// commits a multi-group change.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {
@@ -198,7 +200,8 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	})
 }
 
-// Closed returns the revision that Batch.SetClosed last stored, or 0 if there is none.
+// Closed returns the revision last stored by [Batch.SetClosed], or 0 if there is none. Every group has applied its
+// changes up to that revision.
 func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
 
 // DurableApplied returns the applied position that is on disk, and would survive a crash.

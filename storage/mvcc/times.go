@@ -22,7 +22,7 @@ type Moment struct {
 	Time     time.Time
 }
 
-// addTime stores the timestamp of the revision that the batch has just started to add.
+// addTime stores b.time as the timestamp of the batch's current revision, and clears b.time.
 func (b *Batch) addTime() error {
 	b.keyBuf = b.store.group.timeKey(b.keyBuf[:0], b.main)
 	b.valueBuf = binary.BigEndian.AppendUint64(b.valueBuf[:0], uint64(b.time))

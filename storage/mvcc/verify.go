@@ -83,8 +83,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// v.revsFound counts the 'r' rows that belong to a version. If there are no other 'r' rows, skip the search
-			// for stray ones.
+			// v.revsFound counts the rows of the revision index ('r' rows) that belong to a stored version. If that is
+			// all of them, skip the search for stray rows.
 			if revs == v.revsFound {
 				return nil
 			}

@@ -8,15 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span. It visits the keys in order, and each key's
-// versions from newest to oldest. Compacted versions are included until they are scrubbed. The Version passed
-// to fn is valid only during that call.
+// Versions calls fn for every stored version of the keys in span. It visits the keys in order, and each key's versions
+// from newest to oldest. This includes compacted versions that [Store.Scrub] has not deleted yet. The Version passed to
+// fn is valid only during that call.
 //
-// An optional filter selects versions before their values are read. An error from filter or fn ends the
+// If filter is not nil, it selects versions before their values are read. An error from filter or fn ends the
 // iteration.
 //
-// Before it iterates, Versions writes any missing tombstones up to revision upTo. If this step fails with
-// ErrBulkDiffers, no callback has run, and the caller may retry.
+// A [BulkDelete] writes its tombstones lazily, so Versions first writes any that are missing up to revision upTo. If
+// that fails with ErrBulkDiffers, no callback has run, and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {

@@ -54,8 +54,8 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 	return v, nil
 }
 
-// wholeIters returns one iterator per store, over all of the store's rows. The iterators share one view,
-// which contains all tombstones up to rev.
+// wholeIters returns one iterator per store, over all of the store's rows. All the iterators see the same state of the
+// database. wholeIters first writes the tombstones that pending bulk deletes still lack, up to revision rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
@@ -100,8 +100,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view is safe to read at or above v.Compacted. The compacted and scrubbed revisions are loaded after the
-		// view is opened, so they account for every compaction whose deletions the view can see.
+		// Reads at or above v.Compacted are safe. s.Compacted() and scrubbed are read after the view was opened, so
+		// they cover every compaction that has deleted versions from the view.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -135,7 +135,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns core's applied position. That position may be behind or ahead of the view's Revision.
+// Applied returns how far the core group has applied its log. Core may be behind or ahead of the view's Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns raft's configuration in core, nil if there is none.

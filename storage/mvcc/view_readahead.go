@@ -39,7 +39,8 @@ type batchRow struct {
 	key, rec, end int
 }
 
-// batcher reads the revisions of a walk in batches. It is not safe for concurrent use.
+// batcher reads revisions in batches from a [walk], an iterator over the revision indexes. It is not safe for
+// concurrent use.
 type batcher struct {
 	w *walk
 	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.

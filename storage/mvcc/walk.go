@@ -16,7 +16,8 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// cur is the store that holds the current revision, or nil before the first move.
+	// cur is the store that holds the current revision. It is nil before the first call to [walk.next], and at the end
+	// of the walk.
 	cur *storeWalk
 	rev Revision
 	// key is the user key that the current revision changed. It is valid until the next move.
@@ -40,16 +41,17 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys is set if this storeWalk yields the missing tombstones of one BulkDelete. revs is then unused.
+	// keys, if set, replaces revs as the source of changes. It yields the keys whose tombstones one [BulkDelete] has
+	// not written yet.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the main revisions [from, to]. The walk covers all keys. Outside span, however, it omits
-// the tombstones that a BulkDelete has not written yet.
+// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. A pending [BulkDelete] has yet
+// to write some of its tombstones. The walk yields these missing tombstones too, but only for the keys in span.
 //
-// A compaction may already have removed some of the changes. After newWalk returns, the caller must therefore check
-// that no store is compacted beyond the start of the range.
+// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
+// store is compacted beyond the start of the range.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -72,7 +74,8 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk makes the walk also yield the unwritten tombstones of w.stores[i] that lie in span.
+// addBulk adds the pending deletions in span from w.stores[i] to the walk. A deletion is pending if a [BulkDelete] has
+// been applied but has not written the key's tombstone yet.
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -92,9 +95,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: some keys of d may sort before the span and still lack tombstones. The field sub does not count them. The
-		// tombstones in the span then get sub-revisions that are too low, but they still sort correctly among the other
-		// changes.
+		// NB: these tombstones can get sub-revisions that are too low, but they still sort correctly among the other
+		// changes. The numbering continues from d's last written tombstone, and ignores any unwritten ones before span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

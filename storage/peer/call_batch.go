@@ -146,7 +146,7 @@ type callContext struct {
 	context.Context //nolint:containedctx // This type is a context.
 	gone            atomic.Bool
 
-	// mu guards the fields below. Package context may take its own locks while mu is held.
+	// mu guards the fields below. It is held during calls into the context package, which takes its own locks.
 	mu     sync.Mutex
 	whole  context.Context //nolint:containedctx // As above.
 	cancel context.CancelFunc

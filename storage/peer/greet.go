@@ -23,7 +23,8 @@ const wrongClusterRemedy = "if either member is new and has never served clients
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
-	// firstState is Config.FirstState. If it is not empty, it is encoded last, with a two-byte length prefix.
+	// firstState describes the cluster's initial state (see Config.FirstState). It is encoded last, with a two-byte
+	// length prefix, and is omitted if empty.
 	firstState string
 }
 

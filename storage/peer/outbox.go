@@ -8,7 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is the send queue of one stream. It holds records in order, and stores unsent notices separately.
+// outbox is the send queue of one stream. It holds records in order. Notices (see [Transport.Notify]) are kept outside
+// the queue, because a newer notice can replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -33,16 +34,16 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice is the newest notice that arrived while nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. A notice becomes due once all records that were queued before
-	// it have left the queue. If nextNotice is not yet due when a frame is built, it is pinned. Without pinning, a
-	// steady stream of replacements, each due later than the last, could prevent any notice from being sent.
+	// noticePinned keeps nextNotice from being replaced. It is set if a frame is built while nextNotice still waits
+	// behind earlier records. Each replacement starts at the back of the queue, so without pinning a steady stream of
+	// notices could starve them all.
 	noticePinned bool
-	// urgent is set if something must be sent without delay. armed is set while the timer for lazy records is running.
+	// urgent is set if something must be sent without delay. armed is set while lazy records wait for outbox.timer.
 	urgent, armed bool
 	idle, closed  bool
 }
 
-// notice is a notice that waits in the outbox. It becomes due once all records that were queued before it have
+// notice is an unsent payload of [Transport.Notify]. It becomes due once all records that were queued before it have
 // left the queue.
 type notice struct {
 	payload []byte
@@ -63,8 +64,8 @@ func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock
 	return o
 }
 
-// push queues r, or returns errFull or errClosed. A lazy record may wait for others to share its
-// frame.
+// push queues r, or returns errFull or errClosed. If lazy is set, sending r may be delayed by up to lazyDelay, so that
+// r can share a frame with later records.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -237,8 +238,8 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty, and no notice is left either: a notice waits only for the records that were queued
-		// before it, and those have all been taken.
+		// Nothing is left to send. Once the queue is empty every notice is due, so takeNoticeLocked has left none
+		// behind.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

@@ -272,7 +272,7 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 	t.addPeerLocked(id, urls)
 }
 
-// maxPeers limits addUnknownPeer: once the transport has this many peers, addUnknownPeer adds no more.
+// maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
 // addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only

@@ -106,9 +106,9 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. More segments may have
-			// become obsolete and been removed since the first record of s was written. A crash that undoes only some
-			// of these removals leaves a gap.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. The segments before a
+			// gap are obsolete. They were removed after the first record of s was written, and a crash undid only some
+			// of the removals.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

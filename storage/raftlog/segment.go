@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// minCopyAge is the age at which a short log is copied to a new segment. The age is the number of segments
-	// created since the one that holds the log's first entry.
+	// minCopyAge is the age at which a group's log, if short, is copied to a new segment. Copying keeps an idle group
+	// from pinning old segments. The age is the number of segments created since the log's first entry was written.
 	minCopyAge = 4
 	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the number of zero bytes that are appended to a new segment at a time. Records later overwrite
-	// the zeros. Overwriting takes half as long as appending.
+	// fillBytes is the step by which a new segment is extended with zeros, ahead of its records. A record that
+	// overwrites zeros is written in half the time of one that is appended.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -99,15 +99,15 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the segment with zeros before a short record is written. Long records are simply appended: for them,
-// writing the zeros would cost more time than it saves.
+// fill preallocates space for a short record by extending the segment with zeros. Overwriting zeros is faster than
+// appending. fill does nothing for a long record, because writing the zeros would cost more time than it saves.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros one page at a time. The kernel would cache a single large write as one unit. Each small
-	// record that later changed a part of that unit would count as a write of the whole unit.
+	// Write the zeros one page at a time. After one large write, the kernel would cache the zeros as a single large
+	// unit. Writing a small record there would then mark the whole unit as dirty.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

@@ -12,11 +12,11 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives the next events up to the closed revision, in revision order. There may be no events. A revision
-	// is never split between calls.
+	// Publish receives the next events in revision order, possibly none. After the call, the sink is up to date as of
+	// the closed revision (see [Line.Closed]). A revision is never split between calls.
 	Publish(events []*mvccpb.Event, closed int64)
-	// PublishBulk is like Publish, for one revision that contains a bulk delete of the given spans. The keys of the
-	// bulk delete have no events; the sink can read them from the stores.
+	// PublishBulk is like Publish, for one revision that deletes many keys at once. These keys are passed as spans, and
+	// have no entries in events. The sink can read their delete events from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored tells the sink that the closed revision has jumped to the given revision. The events that the jump
 	// skipped were not published.
@@ -35,11 +35,14 @@ type Config struct {
 	Sink Sink
 	// Advanced, if set, is called when the closed revision has risen, before its waiters are woken.
 	Advanced func()
-	// Tell, if set, is called when there is a new promise for the other members.
+	// Tell, if set, is called on the sequencer when it has a new [Promise] to send to the other members.
 	Tell func()
-	// MaxHeldBytes limits the total size of the events that are buffered until their revision is closed. The
-	// largest buffered revision does not count against the limit. If the events exceed the limit, the Line drops
-	// them, and later reports the gap with Sink.Restored. The default is 64 MiB.
+	// MaxHeldBytes limits the total size of the events that wait to be published. An event waits until its revision is
+	// closed, that is, until all groups have applied every change up to that revision. The revision with the most bytes
+	// does not count against the limit.
+	//
+	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored. The
+	// default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when events are dropped.
 	Forgot func()
@@ -65,11 +68,13 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that this member has applied from its own last epoch. It is set when that
-	// epoch ends, and is 0 while this member is the sequencer. A later sequencer hands out only greater revisions.
+	// ownRevision is the greatest revision that this member has applied from its last epoch as the sequencer. It is set
+	// when that epoch ends, and rises if more of the epoch's revisions are applied afterwards. A later sequencer hands
+	// out only greater revisions. ownRevision is 0 while this member is the sequencer.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported. If the report arrives during this
-	// member's own epoch, Line.present is raised to seenRevision only when the epoch ends.
+	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). A report
+	// does not raise Line.present while this member is itself the sequencer. Line.present catches up when this member's
+	// epoch ends.
 	seenRevision int64
 	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
 	// in multiGroups.
@@ -87,12 +92,14 @@ type Line struct {
 // groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are the last applied index and revision. epoch is the epoch of the last fence.
+	// index and revision are the last applied index and revision. epoch comes from the last applied fence, the log
+	// entry with which a new sequencer takes over.
 	index    uint64
 	revision int64
 	epoch    uint64
-	// outstanding holds the revisions that are handed out but not yet applied, in increasing order. They may still be
-	// applied after the epoch ends, so they stay here until the next sequencer's fence.
+	// outstanding holds the revisions that are handed out but not yet applied, in increasing order. It is not cleared
+	// when this member stops being the sequencer, because these revisions can still be applied. It is cleared by the
+	// next sequencer's fence, the log entry that starts a new epoch.
 	outstanding []int64
 }
 
@@ -167,8 +174,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// A later sequencer has reported a revision that this member has not applied yet (ObserveRevision).
-			// Beginning this epoch would close that revision too early.
+			// A later sequencer has reported a revision that this member has not applied yet (see
+			// [Line.ObserveRevision]). Beginning this epoch would wrongly mark that revision as closed (fully applied).
 			return
 		}
 		ok = true
@@ -204,8 +211,9 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Group g may already have applied the next sequencer's fence. In that case, do not track the revision: its change
-	// will never be applied, and the next sequencer may hand out the same number again.
+	// Track the revision only if group g is still in this member's epoch. The group may already have applied a fence,
+	// the log entry that begins a later sequencer's epoch. It will then never apply this change, and the later
+	// sequencer may hand out the same revision again.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -230,7 +238,9 @@ func (l *Line) NextMultiGroup() int64 {
 }
 
 // NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
-// REQUIRES: nothing is outstanding in any group, and revision is above every applied revision.
+//
+// REQUIRES: every revision that was handed out to a group has been applied, and revision is above all applied
+// revisions.
 func (l *Line) NextMultiGroupAt(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -261,8 +271,8 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 	l.settleAndUnlock(at, out)
 }
 
-// Restored records that group g was restored from a snapshot. The line has no events for the changes that the snapshot
-// skipped.
+// Restored records that group g was restored from a snapshot. A snapshot carries no events, so the [Sink] does not
+// receive the changes that the group has skipped.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
 		l.appliedLocked(&l.groups[l.groupIndex(g)], applied)
@@ -274,13 +284,14 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end this member's epoch before handling the batch. The batch may come from the next sequencer, whose
-		// outstanding revisions are unknown to this member.
+		// NB: the group has entered a later epoch, so end this member's epoch before handling the batch. The batch may
+		// come from the next sequencer. This member does not know which revisions that sequencer has handed out but not
+		// yet applied.
 		l.endLocked()
 	}
 	if fenced {
-		// The batch begins with a fence, which voids the group's unapplied revisions. The next sequencer may reuse
-		// them.
+		// The batch begins with a fence, the log entry with which a new sequencer takes over. The group's outstanding
+		// revisions will never be applied, so forget them. The new sequencer may reuse their numbers.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -312,8 +323,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. If a group
-// has just applied changes, out holds those changes, and the group argument is that group's index in l.groups.
+// settleAndUnlock recomputes [Line.Closed], releases mu, publishes events and wakes waiters. out holds the changes that
+// l.groups[group] has just applied, if there are any.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -386,9 +397,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// The revision comes from a later sequencer, but this member's epoch has not ended yet. During the epoch,
-		// the closed revision is computed from l.present, so raising l.present could close revisions that this
-		// member has not applied. Raise l.present only when the epoch ends.
+		// This member still acts as the sequencer, but the revision comes from a newer sequencer. Leave l.present
+		// unchanged until this member's epoch ends. Until then, findClosedLocked derives [Line.Closed] from l.present.
+		// A higher value could make Closed cover revisions that this member has not applied.
 		return
 	}
 	l.raisePresent(revision)
@@ -400,8 +411,9 @@ func (l *Line) raisePresent(rev int64) {
 	}
 }
 
-// findClosedLocked computes the closed revision. The sequencer derives it from its outstanding revisions. Other
-// members derive it from the sequencer's promises.
+// findClosedLocked computes the closed revision, up to which this member has applied every change. On the sequencer,
+// the result stays below every revision that is handed out but still outstanding. Other members do not know those
+// revisions, so they rely on the sequencer's promises (see [Promise]).
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.closedByPromisesLocked()

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// merge buffers the groups' applied events until their revision is closed. It releases them in revision order.
+// merge combines the applied events of all groups into one stream, in revision order. It holds an event back until its
+// revision is closed, which means that every group has applied all its changes up to that revision.
 type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
@@ -51,8 +52,8 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed tells the merge that some events up to revision are unavailable. It drops all queued events up to that
-// revision.
+// missed records that some events at or below revision are unavailable, and drops all queued events at or below it. It
+// does nothing if revision is already closed.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -66,8 +67,9 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's next events to the merge. It returns, in order, the updates up to the closed revision,
-// which are ready for the sink. It also reports whether any events were dropped to stay within the size limit.
+// addAndTake adds a group's newly applied events to the merge. It returns, in order, the updates that are ready to be
+// published: those at or below the closed revision. dropped reports whether queued events were discarded to stay within
+// maxBytes.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -125,9 +127,10 @@ func (m *merge) resetLargestUpTo(revision int64) {
 	}
 }
 
-// enforceLimit drops all queued events if their total size exceeds maxBytes, and reports whether it did. The
-// events of the revision with the most bytes do not count toward the total. Even events that are ready to be
-// published are dropped, so the caller should take those first.
+// enforceLimit empties the queues if they hold more than maxBytes, and reports whether it did. The revision with the
+// most bytes does not count against the limit.
+//
+// The caller should first take the events that are ready to be published, because enforceLimit drops them too.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -156,8 +159,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the events up to and including the revision of the last bulk delete. It ignores
-// bulk deletes above the closed revision. Each revision that has a bulk delete gets its own publication.
+// takeBulk removes and returns the bulk deletes at or below the closed revision, along with all events up to the last
+// of these deletes. Each revision that has a bulk delete gets its own [publication].
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -175,7 +178,7 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take removes and returns the events up to the closed revision. If missingRev is not 0, the events up to missingRev
+// take removes and returns the events with revisions up to closed. If missingRev is not 0, the events up to missingRev
 // are unavailable.
 func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
@@ -240,8 +243,9 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue that holds the oldest event. It returns nil if no queued event is at or below the
-// closed revision. The caller may take events from the returned queue up to, but not including, position end.
+// next returns the queue with the oldest event, or nil if no event is at or below the closed revision. The caller may
+// take that queue's events up to, but not including, end. Those events are closed, and precede the events of all other
+// queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
 	// Initially, end is the first revision that is not closed. The loop looks for the queue with the oldest event, and
 	// lowers end to the earliest event in any other queue.

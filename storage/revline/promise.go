@@ -19,7 +19,8 @@ type Promise struct {
 // maxPromises limits how many promises can wait for their indexes to be applied.
 const maxPromises = 64
 
-// Promise returns the current promise, or false if this member is not the sequencer.
+// Promise returns a [Promise] for the current closed revision and the groups' log indexes. It returns false if this
+// member is not the sequencer.
 func (l *Line) Promise() (Promise, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -43,9 +44,9 @@ func (l *Line) AddPromise(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// The list is full. Replace the newest promise, not the oldest. A promise advances the closed revision only
-			// once this member has applied the promise's indexes. A member that always lags never gets as far as the
-			// newest promise, so it depends on the older ones.
+			// The list is full, so replace its newest promise. A promise is usable only once this member has applied
+			// the logs up to the promise's indexes. If the oldest were dropped instead, a member that always lags might
+			// lose every promise before it could use it.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)

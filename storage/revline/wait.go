@@ -91,8 +91,9 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	}
 }
 
-// WhenSettled calls fn with a read point once the given groups have applied all their changes at or below revision.
-// If the epoch ends first, fn gets ErrEpochEnded.
+// WhenSettled calls fn once the given groups have applied all their changes at or below revision. fn receives the
+// [Point] at which to serve a read. epoch is this member's term as the sequencer. If that term ends first, fn receives
+// ErrEpochEnded.
 func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -111,16 +112,16 @@ func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, f
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled reports whether this member is the sequencer and the given groups are settled: none of them has an
-// outstanding revision at or below the given revision.
+// IsSettled reports whether the given groups have applied every revision that was handed out to them, up to and
+// including the given revision. It returns false if this member is not the sequencer.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until the given groups have no outstanding revision at or below the given revision. It returns
-// ErrEpochEnded if this member is no longer the sequencer.
+// WaitSettled blocks until the given groups have applied all revisions that were handed out to them, up to the given
+// revision. It returns ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
 		if l.epoch == 0 {

@@ -140,15 +140,16 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: call MultiGroup.Needs here, not at enqueue time. Its result depends on which groups have keys attached to
-		// a lease. Only a round can add a group to that set, and no round is running now.
+		// NB: find the request's groups here, not when it is enqueued. Revoking a lease touches every group that has
+		// keys on that lease, and a round can add such a group while the request waits. No round is running now, so the
+		// set cannot grow.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold the other groups first, and core last. Core can then keep working while the other groups finish
-	// their requests in flight.
+	// Hold the core group last (see Group.Hold). It can then keep working while the other groups finish their requests
+	// in flight.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -233,8 +234,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch has ended. The next epoch may be waiting for this evaluation, because an epoch cannot begin
-		// while the MultiGroup is in use. Try to begin the next epoch now.
+		// The round's epoch ended during the evaluation. The next epoch cannot begin while a round is being evaluated,
+		// so it may have been waiting. Try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -283,11 +284,11 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers a round that has changed nothing. It sends the answers only after raft has confirmed
-// the epoch.
+// answerUnchangedLocked answers the requests of a round that changed nothing. The answers wait until raft confirms that
+// this member still leads the core group.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Keep rd in s.round, so that endLocked can fail the round's calls if the epoch ends before the confirmation
-	// arrives.
+	// s.round stays set to rd until the confirmation arrives. If the epoch ends first, endLocked finds rd there and
+	// fails its calls.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -331,8 +332,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Tell the revision line that the round's revisions are no longer outstanding in the core group. They stay
-	// outstanding in the round's other groups.
+	// Tell the [revline.Line] that the core group has applied the round's revisions. The line still counts them as
+	// unapplied in the round's other groups.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

@@ -40,30 +40,31 @@ type Config struct {
 // Sequencer performs the sequencer role for this member. Its methods may be called concurrently.
 type Sequencer struct {
 	cfg Config
-	// groups lists the groups in the same order as the revision line, with core first. Start sets it.
+	// groups lists the raft groups in the order of [revline.Config.Groups], with core first. Start sets it.
 	groups []*group.Group
 	// all is the set of all groups.
 	all mvcc.GroupSet
 
-	// mu guards the fields below. The locks of the revision line and of the groups' inboxes may be taken while it is
-	// held.
+	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
+	// inboxes.
 	mu sync.Mutex
 	// epoch is the current epoch, or 0 if there is none. It is set when the epoch's fences are proposed.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence.
 	fenced mvcc.GroupSet
-	// completed holds one decision ID per group: the last decision that the group completed before it applied
-	// the fence.
+	// completed holds one ID per group: the last multi-group change that the group completed before it applied the
+	// epoch's fence.
 	completed []uint64
-	// pendingCompletions counts the groups that have yet to apply their part of core's last decision.
+	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed the last multi-group change to each group that has yet
-	// to apply its part. By then, pendingCompletions counts those groups.
+	// completionsProposed is set once the sequencer has proposed the missing parts of the last multi-group change to
+	// their groups. Until then, a pendingCompletions of 0 does not mean that the change is complete.
 	completionsProposed bool
 	queue               []*call
 	round               *round
-	// evaluating is set while a round is using Config.MultiGroup. The round may belong to an earlier epoch.
+	// evaluating is set while Config.MultiGroup evaluates a batch of requests (a [round]). The batch may have started
+	// in an earlier epoch.
 	evaluating bool
 
 	counts counts
@@ -80,8 +81,8 @@ func New(cfg Config) *Sequencer {
 	return &Sequencer{cfg: cfg}
 }
 
-// Start sets the groups, which must be in the same order as in the revision line. It must be called before any
-// other method.
+// Start sets the groups, which must be in the same order as in the [revline.Line]. It must be called before any other
+// method.
 func (s *Sequencer) Start(groups []*group.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,8 +101,8 @@ func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	return s.epoch, s.begun
 }
 
-// SetLeaderTerm records that this member leads core in a term, and has applied all entries of earlier terms.
-// A term of 0 means that it no longer leads.
+// SetLeaderTerm records that this member is the leader of the core group in the given raft term. The member has already
+// applied all entries of earlier terms. A term of 0 means that the member is no longer the leader.
 func (s *Sequencer) SetLeaderTerm(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,8 +119,9 @@ func (s *Sequencer) SetLeaderTerm(term uint64) {
 	}
 }
 
-// Fenced records that the group at index i has applied the fence of an epoch. lastCompleted is the ID of the last
-// decision that the group has completed.
+// Fenced records that the group at index i has applied an epoch's fence. The fence is a log entry that makes the group
+// drop any further entries of earlier epochs. lastCompleted is the ID of the last multi-group change that the group has
+// completed.
 func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,8 +142,9 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	}
 }
 
-// completeLocked finishes the last multi-group change that core has decided. It proposes a completion in each
-// group that has not applied its part of the change. The epoch begins only after these completions are applied.
+// completeLocked finishes the last change that spanned several groups. The core group has committed that change, but
+// other groups might not have applied their parts. completeLocked proposes each missing part in its group, as an entry
+// of kind [group.KindCompletion]. The new epoch begins only after these entries are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {
@@ -237,8 +240,8 @@ func (s *Sequencer) endLocked() {
 	}
 }
 
-// ReadPoint calls fn with the read point for a linearizable read of the groups (docs/protocol.md, 5), or with
-// group.ErrNotSequencer.
+// ReadPoint finds the revision and the log indexes that a linearizable read of the groups must wait for
+// (docs/protocol.md, 5), and passes them to fn. If this member is not the sequencer, fn gets [group.ErrNotSequencer].
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {

@@ -21,8 +21,9 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// If the requested revision is the compacted one, the store may return a hash that it computed before the last
-	// compaction. So also accept the hash as it was after any earlier compaction.
+	// A hash depends on how far the store was compacted when the hash was computed. If the requested revision is the
+	// compacted one, the store may return a hash saved before the last compaction. In that case, try every earlier
+	// compaction too.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -52,8 +53,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip a change that is newer than the requested revision. Also skip a compacted change, unless the change is
-		// the current version of its key at the anchor revision.
+		// Hash only the changes up to the requested revision. A compacted change counts only if it is its key's current
+		// version at the anchor revision.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

@@ -242,8 +242,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost. A call that ended after the crash may still have returned it. Discard that call and all
-	// later calls of the same worker.
+	// The revision was lost in the crash, but a call that ended after the crash might still have returned it. Discard
+	// each such call, and all later calls of its worker.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -288,8 +288,9 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place verifies each call that could have run at the model's current revision, and removes that call from its
-// worker's queue. In each queue, it stops at the first call that created a revision.
+// place checks the queued calls that could have run at the model's current revision, and removes them from their
+// workers' queues. In each queue, it stops at the first call that needs a later revision or that might have created
+// one.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -415,10 +416,10 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 	return nil
 }
 
-// bounds computes the range of revisions at which a call can have taken effect.
+// bounds computes the lowest and the highest revision at which a call could have taken effect.
 type bounds struct {
-	// byEnd and byBegin each hold one bound per call. byEnd is sorted by Call.End, and byBegin by Call.Begin.
-	// In both slices, a bound's revision is the greatest revision of its own call and all calls before it.
+	// byEnd and byBegin each have one element per call, sorted by Call.End and by Call.Begin respectively. The revision
+	// in an element is a running maximum: the greatest revision of any call up to that position in the slice.
 	byEnd, byBegin []bound
 }
 
@@ -457,8 +458,7 @@ func (b bounds) revisionRange(c *Call) (low, high int64) {
 	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }
 
-// newestBefore considers the calls that were answered before c began, and returns the one with the greatest
-// revision.
+// newestBefore returns the call with the highest revision among those that ended before c began.
 func (b bounds) newestBefore(c *Call) *Call { return before(b.byEnd, c.Begin).call }
 
 func before(bs []bound, moment int64) bound {

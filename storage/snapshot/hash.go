@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV hashes the file's data at a revision, as a member would (see mvcc.HashKV). Unlike etcd's hash, it omits the
-// rows that have no key. HashKV also returns the greatest revision in the file.
+// HashKV returns the hash that a member would compute for the file's data at a revision (see [mvcc.HashKV]). It also
+// returns the greatest revision in the file. Unlike etcd, it skips any stored KeyValue whose key is empty.
 func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint32, maxRevision int64, err error) {
 	live, maxRevision, err := f.liveAt(ctx, revision)
 	if err == nil && len(live) == 0 {

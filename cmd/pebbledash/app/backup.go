@@ -221,8 +221,9 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 			return err
 		}
 		if len(ids) == 0 {
-			// Every file would count as unneeded. But the manifests may be on an unmounted volume, or a copy of the
-			// repository may be unfinished.
+			// Do not prune a repository without backups, because Prune would treat every file as unneeded. The
+			// manifests may only be missing for now: they may be on an unmounted volume, or the repository may be an
+			// unfinished copy.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

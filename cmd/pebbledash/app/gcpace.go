@@ -12,11 +12,12 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest heap headroom. With a small store, it makes up much of the process's memory.
+	// minHeadroom is the lower limit of the headroom. If the store is small, this headroom is a large part of the
+	// process's memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
-	// extraHeadroom is the maximum amount by which the headroom may exceed the live heap.
+	// The headroom is at most the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
@@ -27,7 +28,8 @@ const (
 	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
 	// below calmRate, the headroom may shrink.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are thresholds like busyRate and calmRate, but in bytes marked per second.
+	// These rates are in bytes marked by the GC per second. Above busyMarking, the headroom grows. It can shrink only
+	// below calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 

@@ -145,9 +145,8 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// textLogHandler.Handle clears the record's built-in message and time. So the built-in message is an
-				// empty "msg" attribute. A non-empty "msg", or any "time" attribute, comes from the caller and must be
-				// kept.
+				// Keep the caller's own "msg" and "time" attributes. textLogHandler.Handle clears the record's message
+				// and time. So the built-in "msg" is empty, and there is no built-in "time".
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

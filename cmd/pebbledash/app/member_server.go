@@ -421,7 +421,8 @@ func (j *memberServer) checkInitialCorruption() error {
 	return nil
 }
 
-// corruptionError returns an error if the comparison shows that the given member must not serve clients.
+// corruptionError returns an error if c shows that the data of member self may be corrupt. The member must then not
+// serve clients.
 func corruptionError(c member.Comparison, self uint64) error {
 	switch {
 	case c.IsTie():

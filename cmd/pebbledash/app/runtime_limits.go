@@ -70,9 +70,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the number of memtables in the memory budget, each of size --memtable-mib. The state database
-	// usually has two. If it needs more, their memory comes from the block cache. If the raft log is still stored in
-	// Pebble (the older format), the log's database has up to four memtables.
+	// memTables is the number of memtables that the memory budget allows for, each of size --memtable-mib. Two are for
+	// the state database, which takes any further memtables out of the block cache. Four are for the raft log, in case
+	// it is still stored in Pebble (the older format).
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Request translates a Range, Put, DeleteRange or Txn. It panics on any other operation.
+// Request converts a Range, Put, DeleteRange or Txn to etcd's RequestOp. It panics on any other operation.
 func Request(op evaluate.Op) *pb.RequestOp {
 	switch op := op.(type) {
 	case *evaluate.Range:

@@ -17,7 +17,7 @@ type Model[T any] struct {
 	versions map[string][]version[T]
 }
 
-// version is the state of a key, starting at the revision in the mod field.
+// version is the state of a key from revision mod until the key's next change.
 type version[T any] struct {
 	mod     int64
 	item    T

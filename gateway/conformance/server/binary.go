@@ -62,7 +62,7 @@ func Resolve(ctx context.Context) (*Binary, error) {
 		return nil, fmt.Errorf("server: %s is %q, but must be %q or %q", TargetVariable, target, Pebbledash, Etcd)
 	}
 	if path := os.Getenv(BinaryVariable); path != "" {
-		// Each package's tests run in another directory, so a relative path would be ambiguous.
+		// Require an absolute path, because "go test" runs each package's tests in that package's directory.
 		if !filepath.IsAbs(path) {
 			return nil, fmt.Errorf("server: %s=%s is not an absolute path", BinaryVariable, path)
 		}

@@ -129,11 +129,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The date of our own lock serves as the current time. Another lock has expired if its date differs from ours
-		// by more than lockLife, in either direction. A date in the future means that the bucket's clock was set back.
-		//
-		// But our date is stale if this process was frozen after it wrote its lock. The date of a live lock could then
-		// be far in the future. So treat a lock that has changed since firstListing as live, whatever its date.
+		// The date of our own lock serves as the current time. Another lock has expired if both conditions hold:
+		//   - Its date differs from ours by more than lockLife, in either direction. A date in the future
+		//     means that the bucket's clock was set back.
+		//   - It has not been rewritten since firstListing. This protects a live lock if our date is stale,
+		//     which happens if this process was frozen after it wrote its lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -66,8 +66,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of each service. It fails if a lookup returns an error other than "not found".
-// Otherwise this member could continue with only some of the records, and would disagree with the other members about
+// lookUpServices returns the SRV records of each service. It fails if it finds no records at all, or if a lookup fails
+// with an error other than "not found". With only some of the records, this member would disagree with the others about
 // which cluster to create.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
@@ -77,7 +77,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Take the fully qualified domain from the answer, unless a CNAME has led to another domain.
+		// Take the fully qualified domain from the answer, for the retry below. Ignore the answer if a CNAME has led to
+		// another domain.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted

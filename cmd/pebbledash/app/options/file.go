@@ -31,7 +31,7 @@ type section struct {
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// onlyListed is true if the section ignores every key that is missing from the flags map.
+	// onlyListed is true if the section accepts only the keys in section.flags, and ignores all others.
 	onlyListed bool
 }
 

@@ -2,7 +2,8 @@ package options
 
 import "github.com/spf13/pflag"
 
-// GlobalOptions are the flags of the command itself. Only --config-file has an ETCD_ variable.
+// GlobalOptions holds --config-file, --version and --help. Of these, only --config-file can also be set by an
+// environment variable.
 type GlobalOptions struct {
 	ConfigFile string
 	Version    bool

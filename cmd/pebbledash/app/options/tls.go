@@ -173,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates. The result does not include o.prefix.
-// For example, "crl-file" becomes "client-crl-file" for clients, and stays "crl-file" for peers.
+// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. On the client side, these
+// flags begin with "client-". For example, flag("crl-file") is "client-crl-file" for clients and "crl-file" for peers.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

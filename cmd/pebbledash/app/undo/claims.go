@@ -20,8 +20,8 @@ import (
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets maps a claim to the StatefulSet that creates the claim. In the map's keys, a claim's name
-	// lacks the trailing pod ordinal.
+	// statefulSets maps a claim to the StatefulSet that creates it. The key is the claim's name without the pod's
+	// ordinal, such as "data-web-" for "data-web-0".
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
@@ -52,8 +52,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that would create a new, empty claim if the given claim were missing. Such
-// an object is a StatefulSet, or a custom resource that owns the claim, directly or through other objects.
+// makers returns the steps for the objects that would recreate the given PersistentVolumeClaim, empty, if it were
+// missing. A maker is either a StatefulSet, or a custom resource that owns the claim directly or indirectly.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -69,8 +69,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each recreated claim with its volume, or refuses the claim. An unpaired claim could bind to any
-// free volume, even one that holds another claim's data.
+// resolveClaims pairs each recreated PersistentVolumeClaim with its volume, or refuses to recreate the claim.
+// Kubernetes could bind an unpaired claim to any free volume, even one that holds another claim's data.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -79,8 +79,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An on-demand claim is restored only if the plan restores its namespace or a workload that uses the claim. In
-		// that case, clear onDemand.
+		// Clear onDemand if the plan restores the claim's namespace or a workload that uses the claim. If onDemand
+		// stays set, the claim is not restored.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -184,8 +184,11 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding makes the step keep the current volume and size of an existing claim. Kubernetes can neither rebind
-// nor shrink a claim. isGrowing is true if the step leaves an expansion pending.
+// keepVolumeBinding makes the step keep the current volume of an existing PersistentVolumeClaim, because Kubernetes
+// cannot rebind a claim. A volume cannot shrink either, so the step restores the old requested size only if that size
+// exceeds the volume's capacity.
+//
+// isGrowing is true if the step keeps the current requested size, and the volume has yet to grow to it.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

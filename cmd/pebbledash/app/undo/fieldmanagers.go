@@ -68,8 +68,8 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether o owns one of the annotations in toolAnnotations.
-// REQUIRES: o is an owner of a whole object, as returned by ownersOf.
+// hasToolAnnotation reports whether o owns one of the toolAnnotations.
+// REQUIRES: the paths in o.subfields start at the root of the object, as they do in the result of ownersOf.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.subfields.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
@@ -120,16 +120,16 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether obj was declared by a person rather than by a controller. The first rule that
-// applies decides:
+// isDeclared reports whether obj was written by a person rather than by a controller, judging by its field managers. A
+// tool such as kubectl counts as a person. The first rule that applies decides:
 //
-//   - If a field manager owns one of the toolAnnotations, obj is declared.
-//   - If any field outside metadata and status has an owner, obj is declared if a person owns such a field.
-//   - If the metadata or the status has an owner, obj is declared if one of these owners is a person.
-//   - An object without any owner is declared.
+//   - If a manager owns one of the toolAnnotations, the result is true.
+//   - If fields outside metadata and status have managers, one of those managers must be a person.
+//   - If only metadata or status has managers, one of those managers must be a person.
+//   - If obj has no managers, the result is true.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Ignore metadata here: if a person only adds a label to a controller's object, the object does not count as
-	// declared by that person.
+	// Collect the owners of the fields outside metadata and status. An object that a controller created still belongs
+	// to that controller after a person has added a label.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -139,9 +139,9 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that the undo's own manager (fieldManager) owns in entries. Each field goes to
-// its owner in the preferred list or, if it has none there, in the fallback list. A field that is in neither list, such
-// as a defaulted one, gets no manager.
+// transferFields removes the undo's own manager (fieldManager) from entries, and gives its fields to other managers. A
+// field goes to its first owner in preferred. If preferred has no owner for the field, it goes to its owners in
+// fallback. Any remaining field, such as a defaulted one, is left without a manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -36,8 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element only if its elements have their own field managers. The elements of an
-	// atomic map or list have none.
+	// Merge the elements of a map or list separately only if managedFields records owners for individual elements. It
+	// records none for the elements of an atomic map or list.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -129,8 +129,8 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
-		// If sampleItem has key fields, an item's ID consists of its values for those fields. Otherwise the whole item
-		// is its own ID.
+		// Identify the item by its key fields, such as a container's name. sampleItem says which fields those are. If
+		// the list has no key fields, identify the item by its whole value.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
 		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)

@@ -52,9 +52,11 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps the old UID of a deleted object to the object's owner references. It is used to find the
-	// indirect owners of a PersistentVolumeClaim. It covers the objects that the plan leaves to their controllers (see
-	// Follow). It omits pods and run-once objects such as Jobs, because their claims are not meant to outlive them.
+	// ownersByUID is used to find the indirect owners of a PersistentVolumeClaim. It maps a deleted object's old UID to
+	// the object's owner references.
+	//
+	// It lists only the objects that the plan leaves to their controllers (see [Follow]). Pods and run-once objects
+	// such as Jobs are omitted, because their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -82,14 +84,14 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has nothing to show. An object that is left to its controller (Follow)
-// counts only if the user has selected it by resource or by name.
+// IsEmpty reports whether the plan has nothing to show. It ignores objects that their controllers will update
+// ([Follow]), unless the user has selected them by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
 
-// Add chooses a provisional action for an object from its history alone. If an object is added twice, the first
-// call wins.
+// Add chooses a provisional action for an object, based only on the object's history. If the plan already has a step
+// for the object, Add keeps that step.
 func (p *Plan) Add(c *Change, specificity Specificity) {
 	s := &Step{Ref: c.Ref, specificity: specificity}
 	if c.Existed {
@@ -153,9 +155,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version as a stand-in for the live object, but only if it is comparable with the old
-	// version. Two versions are comparable if they have the same API version, and decoding drops the same parts of
-	// both.
+	// Use the newest stored version (c.Last) in place of the live object, if it is comparable with the old version
+	// (c.Was). They are comparable if they have the same API version, and decoding drops the same parts of both (see
+	// [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -182,8 +184,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules marks the step as skipped if a rule excludes its object, or if the object was declared by a
-// controller rather than a person. current is nil if the object was deleted.
+// applyRules decides whether to skip the step s. It skips an object that a rule excludes (see ruleFor), or that comes
+// from a controller rather than a person (see [owners.isDeclared]). A selection that is specific enough, such as one by
+// name, can override either reason. current is nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {

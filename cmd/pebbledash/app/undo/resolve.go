@@ -202,7 +202,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An earlier undo has restored the namespace, and was interrupted before it restored the claim.
+		// Restore the claim even if no other step needs it. An earlier undo recreated the namespace, but was
+		// interrupted before it reached the claim.
 		s.onDemand = false
 	}
 }

@@ -38,8 +38,8 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the minimum Specificity that overrides the rule. If the user selects an object at least this
-	// precisely, the plan includes the object despite the rule.
+	// override says how precisely the user must select an object to bypass the rule. A more precise selection bypasses
+	// it too.
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
@@ -163,10 +163,10 @@ func (r *rule) advice() string {
 	return r.reason + "; to include it, name it on the command line"
 }
 
-// Caution returns the reason why applying an object's old manifest may do harm, or "" if there is none.
+// Caution explains why applying an old manifest of obj may do harm. reason is "" if there is nothing to warn about.
 //
-// omit is true if obj is a certificate request or holds a controller's state. Users do not write manifests for such
-// objects.
+// omit reports whether to leave obj out of a set of manifests by default. It is true for certificate requests and for
+// objects that hold a controller's state, because users do not write manifests for them.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {

@@ -69,7 +69,8 @@ type Step struct {
 	needs []*Step
 	// reserves is set if the step reserves a volume for a claim.
 	reserves bool
-	// isBound is set for an existing claim that is still bound to its old volume.
+	// isBound is set for an existing PersistentVolumeClaim that still uses its old volume. It is also set if the claim
+	// had no volume at the target moment.
 	isBound bool
 	// refusal is the error that was passed to Step.refuse, if any.
 	refusal error
