@@ -33,7 +33,7 @@ const grpcDefaultLimit = 4 << 20
 
 // errPaddingExceedsLimit means that an answer exceeds grpcDefaultLimit with the padding described above, but might fit
 // without it. Such an answer is built in memory instead, where it needs no padding.
-var errPaddingExceedsLimit = errors.New("gateway: the padded list exceeds the default message size limit of gRPC clients")
+var errPaddingExceedsLimit = errors.New("gateway: padding would push the range response over gRPC's default size limit")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
 // they need all keys first. Ranges without values are never treated as long.

@@ -156,8 +156,8 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the request must have "+
-			"the source's cluster ID, a source name within the length limit, and a base revision of 0 or more")
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the source's cluster ID "+
+			"is missing, its name is too long, or the base revision is negative")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
@@ -338,7 +338,7 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	for {
 		appendMirrored(op, r.Revisions)
 		if evaluate.Size(op) > maxMirrorBytes {
-			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: cannot mirror a batch or a revision of more than %d bytes", maxMirrorBytes)
+			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: a migration batch is larger than %d bytes", maxMirrorBytes)
 		}
 		if !r.More {
 			return op, clusterID, nil
@@ -430,7 +430,7 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 		return nil
 	}
 	if _, err := auth.Load(version+1, next); err != nil {
-		return status.Errorf(codes.InvalidArgument, "pebbledash: invalid users and roles: %v", err)
+		return status.Errorf(codes.InvalidArgument, "pebbledash: the source's users or roles are invalid: %v", err)
 	}
 	if len(there) > 0 {
 		return status.Error(codes.FailedPrecondition, "pebbledash: the destination cluster already has users or roles, and they differ from the source's")

@@ -29,7 +29,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 		err = out.flush()
 	}
 	if err == nil && out.left != 0 {
-		err = errors.New("the snapshot does not have the announced length")
+		err = errors.New("the number of bytes sent differs from the snapshot's size")
 	}
 	if err != nil {
 		s.log.Warn("cannot send a snapshot to a client", slog.Int64("bytes_left", out.left), slog.Any("error", err))

@@ -261,7 +261,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 				err = errors.New("the value must match the namespace in the request's path")
 			}
 		default:
-			err = errors.New("not a supported field selector for versions")
+			err = errors.New("versions cannot be selected by this field")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Field, err)

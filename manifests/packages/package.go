@@ -181,7 +181,7 @@ func (r *release) units() (template, unit []byte, err error) {
 	// was run as root.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
-		err = errors.New("pebbledash@.service has %i where it is not expected")
+		err = errors.New("cannot convert pebbledash@.service to a plain unit: an unexpected %i remains")
 	}
 	return template, unit, err
 }

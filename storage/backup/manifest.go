@@ -204,7 +204,7 @@ func (m *Manifest) check() error {
 	case m.Format > extendedFormat:
 		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: %w", m.Format, extendedFormat, ErrNeedsUpgrade)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("its fields are inconsistent with its format version (%d) or with its number of incremental backups (%d)",
+		return fmt.Errorf("its fields contradict each other (format version %d, %d incremental backups)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
 		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match the "+

@@ -80,7 +80,7 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // fails if the newest moment lies beyond a Hole.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; without this backup (the newest), the cluster's latest state cannot be determined; "+
+		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's latest state is unknown; "+
 			"to restore, set --at to a time or revision, or set --line to a value from the LINE column of "+
 			"\"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
 	}
@@ -165,7 +165,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("that time or revision exists in several cluster histories (backup lines %s): "+
+	return nil, fmt.Errorf("more than one backup line covers that time or revision (%s): "+
 		"choose one with --line; "+
 		"see \"pebbledash backup list\"", strings.Join(names, " and "))
 }

@@ -80,7 +80,7 @@ func (m *Mirror) Check() error {
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid sub-revision: the previous one is %d", last, c.Sub, sub)
+				return fmt.Errorf("evaluate: mirrored sub-revision %d.%d is out of order or too high (previous: %d)", last, c.Sub, sub)
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {

@@ -31,7 +31,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	case err != nil:
 		return err
 	case !opened.finished() || opened.err == nil: // opened.err is nil if opening succeeded just after Open gave up.
-		return fmt.Errorf("member: stopped while opening its data: %w", context.Cause(ctx))
+		return fmt.Errorf("member: startup was interrupted while opening the data directory: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)
 	}

@@ -504,7 +504,7 @@ func (d *DataDir) create(v *versionFile) error {
 	// Check that content decodes back to v. This fails if the member name is too long, or is invalid UTF-8, which
 	// JSON cannot hold.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
-		return fmt.Errorf("%s cannot store the member name %q, which may be too long or not valid UTF-8", versionName, v.identity.Name)
+		return fmt.Errorf("the %s file cannot hold the member name %q: use a shorter name in valid UTF-8", versionName, v.identity.Name)
 	}
 	logs, others := logName, logFilesName
 	if v.format >= group.LogFileFormats {

@@ -89,7 +89,8 @@ func TestDataDir(t *testing.T) {
 	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
 	require.EqualError(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: the name, cluster ID or member ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
-	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: VERSION cannot store the member name "caf\xe9", which may be too long or not valid UTF-8`)
+	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: `+
+		`the VERSION file cannot hold the member name "caf\xe9": use a shorter name in valid UTF-8`)
 	id, created, err := d.Bind(testIdentity, "1.2.3")
 	require.NoError(t, err)
 	require.True(t, created)
@@ -299,7 +300,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "xyz" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
-		{`cannot parse the table "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
+		{`cannot parse the assignment of keys to raft groups "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
 		{"a member that joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.Voters = nil }},
 		{"the list of initial members does not include this member, or does not match the cluster ID", func(j *versionJSON) { j.ClusterID = "1" }},

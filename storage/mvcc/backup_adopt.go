@@ -66,7 +66,7 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("the target revision %d or the compacted revision %d is invalid for a backup taken at "+
+		return fmt.Errorf("cannot restore to revision %d (compacted at %d) from a backup taken at "+
 			"revision %d", ad.Revision, ad.Compacted, ad.At)
 	}
 	for _, g := range groups {

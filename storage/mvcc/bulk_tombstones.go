@@ -159,7 +159,7 @@ func (k *bulkKeys) close() error {
 
 // ErrBulkDiffers means that this replica has diverged: the keys of a BulkDelete do not match the sequencer's count. The
 // deletion is completed anyway.
-var ErrBulkDiffers = errors.New("mvcc: a bulk delete found different keys than the sequencer counted")
+var ErrBulkDiffers = errors.New("mvcc: the keys of a bulk delete do not match the count or size in its raft log entry")
 
 // WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
 // remain. Any goroutine may call it. It blocks the applying goroutine while it writes.

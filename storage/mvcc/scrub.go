@@ -178,7 +178,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 }
 
 // errTooMuch means that the replaced versions exceed the Keeper's limit.
-var errTooMuch = errors.New("mvcc: too many bytes of compacted versions to save to the history in one batch")
+var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
 
 // withinKeeperLimit runs fn so that the round stays within [Keeper.MaxRoundBytes]. The argument of fn is the number of
 // changes to examine, and is at most limit. If fn returns errTooMuch, it is called again with a lower number.

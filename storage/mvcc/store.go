@@ -280,7 +280,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {
-		return fmt.Errorf("mvcc: cannot open a read view to read a key: %w", err)
+		return fmt.Errorf("mvcc: cannot open an iterator to read a key: %w", err)
 	}
 	if err := s.checkCompacted(rev); err != nil {
 		_ = it.Close()

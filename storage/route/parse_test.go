@@ -215,7 +215,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/registry a=2:/x core=1", begin},
 		{"etcd-prefix=/registry/ core=1 a=2:/x", `"/registry/" is not a valid key prefix`},
 		{"etcd-prefix=a\tb core=1 a=2:/x", "is not a valid key prefix"},
-		{"etcd-prefix=/ core=1 a", `cannot parse the table "etcd-prefix=/ core=1 a", which assigns keys to raft groups: ` +
+		{"etcd-prefix=/ core=1 a", `cannot parse the assignment of keys to raft groups "etcd-prefix=/ core=1 a": ` +
 			`"a": the field is not of the form name=number:keys`},
 		{"etcd-prefix=/ core=1 a=2", "not of the form"},
 		{"etcd-prefix=/ core=1 ", "not of the form"},

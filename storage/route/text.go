@@ -48,7 +48,7 @@ func encode(prefix string, groups []routed) string {
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {
-		return nil, fmt.Errorf("cannot parse the table %q, which assigns keys to raft groups: %w", text[:min(len(text), 200)], err)
+		return nil, fmt.Errorf("cannot parse the assignment of keys to raft groups %q: %w", text[:min(len(text), 200)], err)
 	}
 	return t, nil
 }

@@ -120,7 +120,7 @@ func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {
 		if err := h.step(); err != nil {
-			return fmt.Errorf("%w\nthe history ended with\n%s", err, strings.Join(h.trace, "\n"))
+			return fmt.Errorf("%w\nthe last steps were:\n%s", err, strings.Join(h.trace, "\n"))
 		}
 	}
 	return nil

@@ -150,11 +150,11 @@ func (r *Replay) sort() error {
 		}
 		low, high := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
-			return fmt.Errorf("sim: a call returned a lower revision than one that ended before it began (later call first):\n%s\n%s",
+			return fmt.Errorf("sim: the revision went backwards: this call:\n%s\nreturned a lower revision than this earlier call:\n%s",
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
-			return fmt.Errorf("sim: this call returned a revision from the future: no call that could have written that revision had begun yet:\n%s", c)
+			return fmt.Errorf("sim: this call returned a revision before any write could have created it:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue

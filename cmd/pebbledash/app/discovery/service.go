@@ -124,7 +124,8 @@ func (s *service) size(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	if value == "" {
-		return 0, errors.New("the service has no cluster with this --discovery-token: first write the number of members to the key " + registry + "TOKEN/_config/size")
+		return 0, errors.New("no cluster size is set for this --discovery-token: write the number of members to the key " +
+			registry + "TOKEN/_config/size")
 	}
 	size, err := strconv.Atoi(strings.TrimSpace(value))
 	if err != nil || size <= 0 {
