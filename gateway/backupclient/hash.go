@@ -17,6 +17,8 @@ const hashLimit = 30 * time.Minute
 // Hash returns a member's HashKV at a revision.
 func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Hash, err error) {
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		ctx, cancel := context.WithTimeout(ctx, hashLimit)
+		defer cancel()
 		hash, err = hashKV(ctx, conn, revision)
 		return err
 	})
@@ -27,8 +29,6 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 }
 
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
-	ctx, cancel := context.WithTimeout(ctx, hashLimit)
-	defer cancel()
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 	// CompactRevision is -1 before the first compaction.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err

@@ -74,9 +74,11 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithUnaryInterceptor(retryOnTimeout),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}),
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
+	}
+	if attempt < len(e.URLs)-1 {
+		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}))
 	}
 	conn, err := grpc.NewClient(u.Host, options...)
 	if err != nil || e.User == "" {
@@ -97,8 +99,8 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 }
 
 const (
-	// connectLimit is how long a member may take to accept a connection. gRPC's default of 20 s is too long for
-	// Finish, which runs while the cluster's clients are stopped.
+	// connectLimit is how long a connection attempt may take while other URLs are still untried. It is shorter than
+	// gRPC's default of 20 s, because the cluster's clients are stopped while Finish runs.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the attempt fails.
 	maxTimeouts = 6
