@@ -97,7 +97,7 @@ func TestSnapshotFails(t *testing.T) {
 		sent  int
 	}{
 		{"store", 0, func(w io.Writer) error { _, err := w.Write(page); return errors.Join(err, broken) }, broken.Error(), 1},
-		{"short", 0, func(w io.Writer) error { _, err := w.Write(page); return err }, "length", 1},
+		{"short", 0, func(w io.Writer) error { _, err := w.Write(page); return err }, "differs from the snapshot's size", 1},
 		{"client", 1, func(w io.Writer) error {
 			_, err := w.Write(page)
 			if err == nil {

@@ -18,7 +18,7 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if this piece is what remains after a split. The first part shares this piece's buffer, and
+	// isRemainder is set if this piece is the second part of a split piece. The first part shares this piece's buffer, and
 	// might not have been written yet.
 	isRemainder bool
 }
