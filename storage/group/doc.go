@@ -57,7 +57,7 @@
 //
 // All methods of a Group may be called concurrently, but Start must be called once, and before
 // Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that
-// must be called before the group is opened: Bootstrap, BeginEmpty, OtherReplicas, NewestEpoch and MakeSole.
+// must be called before the group is opened: Bootstrap, BeginEmpty, OtherReplicas, EachUnapplied and MakeSole.
 //
 // # Raft's duties
 //

@@ -40,32 +40,63 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 	return slices.Sorted(maps.Keys(replicas)), nil
 }
 
-// NewestEpoch returns the highest epoch in the state and in the unapplied log entries. It must be called after
-// OtherReplicas, and before the group is opened.
-func (l *Log) NewestEpoch(store *mvcc.Store) (uint64, error) {
-	applied := store.Applied()
-	last, _ := l.LastIndex()
-	newest := applied.Epoch
-	var bad error
-	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
-		if re.GetType() == raftpb.EntryNormal && len(re.GetData()) > 0 {
-			var e entry
-			e, bad = decodeEntry(re.GetData())
-			newest = max(newest, e.epoch)
-		}
-		return bad != nil
-	})
-	return newest, errors.Join(err, bad)
+// Unapplied is a log entry that the state does not include yet.
+type Unapplied struct {
+	Index, Epoch uint64
+	Kind         Kind
+	// Committed is true if the entry is known to be committed. After a crash, it can be false for an acknowledged write.
+	Committed bool
+	// Completes is the ID of the decision that an entry of KindCompletion completes.
+	Completes uint64
+	// Effects holds the entry's encoded effects. Others holds a decision's effects on the other groups. Both are valid
+	// only during the callback.
+	Effects, Others []byte
 }
 
-// MakeSole durably makes the given member the only replica of the group. It appends configuration changes that remove
-// the other members, as listed by Log.OtherReplicas. All entries in the log become committed. The group continues in a
-// new term that is greater than aboveTerm.
+// EachUnapplied calls fn for each unapplied entry that would take effect if the whole log were applied. Once it meets a
+// split entry (pieces.go), it skips ahead to the next fence.
+//
+// EachUnapplied must be called after OtherReplicas, and before the group is opened.
+func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
+	applied := store.Applied()
+	epoch, number := applied.Epoch, applied.Number
+	l.mu.Lock()
+	committed, last := l.hard.GetCommit(), l.last
+	l.mu.Unlock()
+	var bad error
+	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
+		if re.GetType() != raftpb.EntryNormal || len(re.GetData()) == 0 {
+			return false
+		}
+		var e entry
+		switch e, bad = decodeEntry(re.GetData()); {
+		case bad != nil:
+			return true
+		case e.kind == KindFence && e.epoch > epoch:
+			epoch, number = e.epoch, 0
+		case e.kind == KindFence, e.kind == KindPiece, e.kind == KindEnd, e.epoch != epoch, e.number != number+1:
+			return false
+		default:
+			number++
+		}
+		bad = fn(Unapplied{
+			Index: re.GetIndex(), Epoch: e.epoch, Kind: e.kind, Committed: re.GetIndex() <= committed,
+			Completes: e.id, Effects: e.effects, Others: e.others,
+		})
+		return bad != nil
+	})
+	return errors.Join(err, bad)
+}
+
+// MakeSole durably makes the given member the only replica of the group. It commits the entries with index <= last, and
+// discards any later ones. It then appends configuration changes that remove the members in others (see
+// Log.OtherReplicas). The group continues in a new term that is greater than aboveTerm.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
-func (l *Log) MakeSole(member uint64, others []uint64, aboveTerm uint64) error {
+// REQUIRES: no entry after last was committed by the old cluster.
+func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) error {
 	l.mu.Lock()
-	last, term := l.last, max(l.hard.GetTerm(), aboveTerm)+1
+	term := max(l.hard.GetTerm(), aboveTerm) + 1
 	l.mu.Unlock()
 	// First make the given member a voter. It may be a learner, and the removals below must not leave the group without
 	// a voter.
@@ -84,10 +115,6 @@ func (l *Log) MakeSole(member uint64, others []uint64, aboveTerm uint64) error {
 			Index: proto.Uint64(last + uint64(i) + 1), Term: &term, Type: raftpb.EntryConfChange.Enum(), Data: data,
 		})
 	}
-	// Without the other members, there is no way to tell which entries were committed. So commit them all.
-	//
-	// NB: do not discard the entries above the stored commit index. After a crash, that index can be below
-	// acknowledged writes.
 	m.Commit = proto.Uint64(last + uint64(len(changes)))
 	change, _ := l.change(m)
 	if err := l.logs.Write([]raftlog.Change{change}, true); err != nil {

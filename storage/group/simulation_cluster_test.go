@@ -116,6 +116,8 @@ type tally struct {
 	Staged int
 	// RestoresCrashed counts the crashes during a snapshot restore.
 	RestoresCrashed int
+	// Abandoned counts the log entries from which --force-new-cluster would have discarded a log.
+	Abandoned int
 	// Bulk counts the bulk deletes that members have applied.
 	Bulk int
 	// Recounted counts the retries after an evaluate.UncountedError.
@@ -358,6 +360,9 @@ func (c *cluster) step() {
 		c.act(c.can[c.rng.IntN(len(c.can))])
 	}
 	c.after()
+	if c.now%16 == 0 {
+		c.noteAbandoned()
+	}
 }
 
 func (c *cluster) act(a action) {

@@ -131,6 +131,7 @@ func (c *cluster) schedule(thoroughly bool) {
 	}
 	c.heal()
 	c.judge()
+	c.judgeAbandoned()
 	c.tally.Revisions += len(c.truth.revisions) - revisions
 	c.judgeMembers(thoroughly)
 	if c.rng.IntN(8) == 0 {

@@ -29,6 +29,8 @@ type truth struct {
 	shown int64
 	// closed is the greatest revision that was declared closed.
 	closed int64
+	// abandoned holds the entries that a member has found to be abandoned during this schedule.
+	abandoned map[logPosition]bool
 }
 
 // groupTruth holds one group's committed changes.
@@ -60,7 +62,7 @@ type groupEvents struct {
 }
 
 func newTruth(groups int, founders []uint64) truth {
-	t := truth{byRevision: map[int64]*revision{}, shown: mvcc.FirstRevision, closed: mvcc.FirstRevision}
+	t := truth{byRevision: map[int64]*revision{}, shown: mvcc.FirstRevision, closed: mvcc.FirstRevision, abandoned: map[logPosition]bool{}}
 	for range groups {
 		t.groups = append(t.groups, groupTruth{places: map[uint64]mvcc.Applied{}, elections: newElections(founders)})
 	}

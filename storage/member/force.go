@@ -1,16 +1,18 @@
 package member
 
 import (
+	"context"
 	"errors"
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. Uncommitted entries are kept. The sequencer later completes unfinished multi-group changes, as after any
-// failure.
-func (be *backend) forceNewCluster() error {
+// log. Uncommitted entries are kept, unless [sequencer.FindAbandoned] proves that they were never acknowledged. The
+// sequencer later completes unfinished multi-group changes, as after any failure.
+func (be *backend) forceNewCluster(ctx context.Context) error {
 	if !be.cfg.ForceNewCluster {
 		return nil
 	}
@@ -22,8 +24,10 @@ func (be *backend) forceNewCluster() error {
 		return errNotSole
 	}
 	others := make([][]uint64, len(be.replicas))
+	stored := make([]sequencer.StoredReplica, len(be.replicas))
 	alone := true
 	for i, r := range be.replicas {
+		stored[i] = sequencer.StoredReplica{Log: r.log, Store: r.store}
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
 		if errors.Is(err, group.ErrNoReplica) {
 			return errNotSole
@@ -33,34 +37,42 @@ func (be *backend) forceNewCluster() error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
+	abandoned, newestEpoch, err := sequencer.FindAbandoned(ctx, stored)
+	if err != nil {
+		return err
+	}
+	lastToKeep := func(i int) uint64 {
+		if abandoned[i] > 0 {
+			return abandoned[i] - 1
+		}
+		last, _ := be.replicas[i].log.LastIndex()
+		return last
+	}
 	// Refuse if a group is ahead of the core group: it has applied a multi-group change that core's log does not
 	// contain yet. This happens if the group has received a snapshot that is newer than this member's replica of core.
-	last, _ := be.core.log.LastIndex()
 	for _, r := range be.replicas {
-		if r.store.Applied().Completed > last {
+		if r.store.Applied().Completed > lastToKeep(0) {
 			return errHalfRestored
 		}
 	}
-	if alone {
+	// Core's next term becomes the number of the next epoch, so it must exceed the epochs in all groups. Core's term
+	// can be lower if this member could reach another group's leader, but not core's.
+	hard, _, _ := be.core.log.InitialState()
+	mustRaiseTerm := hard.GetTerm() < newestEpoch
+	if alone && !mustRaiseTerm {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
-	// Core's next term becomes the number of the next epoch, so it must exceed the epochs in all groups. A group knows a
-	// newer epoch than core if this member could reach that group's leader, but not core's.
-	var newestEpoch uint64
-	for _, r := range be.replicas {
-		epoch, err := r.log.NewestEpoch(r.store)
-		if err != nil {
-			return err
-		}
-		newestEpoch = max(newestEpoch, epoch)
-	}
 	// Change the core group last. Otherwise this member could make itself the sequencer before all groups are changed.
 	for i, r := range slices.Backward(be.replicas) {
-		if len(others[i]) == 0 {
+		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {
 			continue
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i], newestEpoch); err != nil {
+		if abandoned[i] > 0 {
+			be.cfg.Logger.Warn("discarding writes that were never acknowledged, because a later leader has reused their revisions",
+				"group", r.name, "first_index", abandoned[i])
+		}
+		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep(i), newestEpoch); err != nil {
 			return err
 		}
 	}

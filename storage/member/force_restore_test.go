@@ -1,13 +1,17 @@
 package member_test
 
 import (
+	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -15,6 +19,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
+
+// podsIndex is the position of the group "pods" in Member.Groups.
+const podsIndex = 3
 
 // --force-new-cluster is refused if some groups have applied a snapshot but core has not. The reason is that a
 // multi-group change uses its index in core's log as its ID. Core is behind, so it would hand out IDs that the
@@ -26,15 +33,13 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 			&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte("v")},
 		}})
 	}
-	nothing := func(*cluster) {}
-	t.Run("a multi-group change in the snapshot", func(t *testing.T) { testForceAmidRestore(t, txn, nothing) })
+	t.Run("a multi-group change in the snapshot", func(t *testing.T) { testForceAmidRestore(t, txn, nil) })
 	t.Run("a multi-group change in the log", func(t *testing.T) {
-		testForceAmidRestore(t, nothing, func(c *cluster) {
+		testForceAmidRestore(t, nil, func(c *cluster) {
 			txn(c)
-			const pods = 3
-			want := c.nodes[0].Groups()[pods]
+			want := c.nodes[0].Groups()[podsIndex]
 			require.Equal(t, "pods", want.Name)
-			c.eventually(func() bool { return c.nodes[2].Groups()[pods].Applied >= want.Applied }, "the change is not applied")
+			c.eventually(func() bool { return c.nodes[2].Groups()[podsIndex].Applied >= want.Applied }, "the change is not applied")
 		})
 	})
 	t.Run("compacted above its own revision", func(t *testing.T) {
@@ -45,13 +50,13 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 				c.eventually(func() bool { return n.Compacted() == rev }, "the compaction does not take effect")
 				require.NoError(t, n.CompactWait(t.Context(), rev))
 			}
-		}, nothing)
+		}, nil)
 	})
 }
 
 func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 	t.Helper()
-	lags := halfRestored(t, "core", "pods", func(*cluster) {}, before, after)
+	lags := halfRestored(t, "core", "pods", restoreSteps{whileDown: before, afterRestore: after})
 	err := lags.open()
 	if err == nil {
 		select {
@@ -84,10 +89,13 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := halfRestored(t, "pods", "core", func(c *cluster) { put(c, key, 7) }, func(*cluster) {}, func(c *cluster) {
-				miss(c)
-				want := c.leader().Groups()[0].Applied
-				c.eventually(func() bool { return c.nodes[2].Groups()[0].Applied >= want }, "core lags")
+			n := halfRestored(t, "pods", "core", restoreSteps{
+				setup: func(c *cluster) { put(c, key, 7) },
+				afterRestore: func(c *cluster) {
+					miss(c)
+					want := c.leader().Groups()[0].Applied
+					c.eventually(func() bool { return c.nodes[2].Groups()[0].Applied >= want }, "core lags")
+				},
 			})
 			n.c.open(n)
 			defer n.close()
@@ -106,15 +114,82 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	}
 }
 
+// The survivor was once the sequencer, and logged writes that never reached a quorum. The next sequencer reused their
+// revisions. The survivor must not commit these writes.
+func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
+	const kept, abandoned = "/registry/pods/kept", "/registry/pods/abandoned"
+	for held, c := range map[string]struct{ ahead, key string }{"pods": {"core", abandoned}, "core": {"pods", "abandoned"}} {
+		t.Run("in "+held, func(t *testing.T) {
+			var reused int64
+			n := halfRestored(t, held, c.ahead, restoreSteps{
+				setup: func(cl *cluster) { reused = cl.nodes[0].put(kept, "v") + 1 },
+				stop: func(cl *cluster) {
+					abandonWrites(cl, held, c.key)
+					txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("/registry/pods/later"), Value: []byte("v")}}}
+					if held == "pods" { // The survivor must complete this multi-group change in pods.
+						txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("later"), Value: []byte("v")})
+					}
+					require.GreaterOrEqual(t, cl.nodes[0].do(txn).Revision, reused) // It is greater after a retry.
+				},
+			})
+			n.c.open(n)
+			defer n.close()
+			require.Equal(t, "v", n.get(kept))
+			require.Equal(t, "v", n.get("/registry/pods/later"))
+			require.Empty(t, n.get(c.key))
+			require.Equal(t, 1, n.log.count("discarding writes that were never acknowledged, because a later leader has reused their revisions"))
+			require.Greater(t, n.put(c.key, "v"), reused)
+		})
+	}
+}
+
+// abandonWrites makes the third member log two writes to key while it leads alone. It then stops that member, and
+// starts the others. group names the group that owns key.
+func abandonWrites(c *cluster, group, key string) {
+	t, last := c.t, c.nodes[2]
+	if leader := c.leader(); leader != last {
+		c.eventually(func() bool { return leader.MoveLeader(t.Context(), last.id()) == nil }, "the leadership does not move")
+	}
+	c.eventually(func() bool {
+		return !slices.ContainsFunc(last.Groups(), func(g member.GroupStatus) bool { return g.Leader != last.id() })
+	}, "the member does not lead all groups")
+	c.same()
+	for _, n := range c.except(last) {
+		n.close()
+	}
+	i := slices.IndexFunc(last.Groups(), func(g member.GroupStatus) bool { return g.Name == group })
+	ctx, cancel := context.WithCancel(t.Context())
+	var writes sync.WaitGroup
+	for range 2 {
+		logged := last.Groups()[i].LogEntries
+		writes.Go(func() {
+			_, err := last.Do(ctx, &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
+			assert.Error(t, err)
+		})
+		c.eventually(func() bool { return last.Groups()[i].LogEntries > logged }, "the write is not logged")
+	}
+	cancel()
+	writes.Wait()
+	last.close()
+	c.open(c.except(last)...)
+}
+
+// restoreSteps are the optional callbacks of halfRestored, in the order in which they run.
+type restoreSteps struct {
+	// setup runs while all members are running.
+	setup func(*cluster)
+	// stop stops the survivor. By default, the survivor is simply closed.
+	stop func(*cluster)
+	// whileDown runs while the survivor is down.
+	whileDown func(*cluster)
+	// afterRestore runs once the survivor has restored the first group.
+	afterRestore func(*cluster)
+}
+
 // halfRestored returns the only survivor of a three-member cluster, stopped and configured with
 // --force-new-cluster. The survivor has restored one group (ahead) from a raft snapshot. It has not restored
 // the other group (held).
-//
-// The callbacks run in this order:
-//   - setup: while all members are running
-//   - before: while the survivor is down
-//   - after: once the survivor has restored the first group
-func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*cluster)) *node {
+func halfRestored(t *testing.T, held, ahead string, steps restoreSteps) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
@@ -124,6 +199,9 @@ func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*c
 	registries := map[string]*prometheus.Registry{}
 	c := &cluster{t: t, routes: routes, configure: func(cfg *member.Config) {
 		cfg.SnapshotCount, cfg.CatchUpEntries, cfg.ElectionTicks = 50, 5, 50
+		if cfg.Name == "c" {
+			cfg.ElectionTicks = 1000 // The survivor keeps leading while the others are down.
+		}
 		cfg.ForceNewCluster = cfg.Name == force
 		registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Registerer = registries[cfg.Name]
@@ -142,18 +220,24 @@ func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*c
 	lags := c.nodes[2]
 	lags.fs = engine.NewCrashableMem()
 	c.open(c.nodes...)
-	setup(c)
+	run := func(step func(*cluster)) {
+		if step != nil {
+			step(c)
+		}
+	}
+	run(steps.setup)
 	c.same()
 	first := map[string]float64{}
 	for _, group := range []string{"core", "pods"} {
 		first[group] = metricOf(t, registries["c"], "pebbledash_group_applied_index", group)
 	}
+	run(steps.stop)
 	lags.close()
 	for i := range 210 {
 		c.nodes[0].put(fmt.Sprintf("k%d", i%7), "x")
 		c.nodes[0].put(fmt.Sprintf("/registry/pods/%d", i%7), "x")
 	}
-	before(c)
+	run(steps.whileDown)
 	for _, n := range c.nodes[:2] {
 		for group, index := range first {
 			c.eventually(func() bool {
@@ -167,7 +251,7 @@ func halfRestored(t *testing.T, held, ahead string, setup, before, after func(*c
 		return metricOf(t, registries["c"], "pebbledash_group_snapshots_restored_total", group)
 	}
 	c.eventually(func() bool { return restored(ahead) >= 1 }, "the group is not restored")
-	after(c)
+	run(steps.afterRestore)
 	require.Zero(t, restored(held))
 	crashed := lags.fs.CrashClone(engine.CrashCloneCfg{})
 	close(release)

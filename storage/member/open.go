@@ -58,7 +58,7 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	m.history.open()
-	if err := m.backend.forceNewCluster(); err != nil {
+	if err := m.backend.forceNewCluster(ctx); err != nil {
 		return err
 	}
 	m.amnesia.arm()

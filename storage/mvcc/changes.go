@@ -34,6 +34,21 @@ func Changes(
 	return v.Each(ctx, span, fn)
 }
 
+// HasChange reports whether the store holds a change with the given main revision. The change may be older than the
+// last compaction.
+func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
+	if rev > s.Revision() {
+		return false, nil // Ignore the rows of an entry that is only partly applied.
+	}
+	w, err := newWalk(ctx, []*Store{s}, Span{}, rev, rev)
+	if err != nil {
+		return false, err
+	}
+	defer w.close()
+	found := w.next()
+	return found, w.err
+}
+
 // ChangesView is a view of the changes in a range of revisions. It must be closed, and is not safe
 // for concurrent use.
 type ChangesView struct{ w *walk }

@@ -141,6 +141,41 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
+// effectFields describes the fields of each kind of effect: n is a number, and b is a byte string. It omits the rows of
+// effectRecords.
+var effectFields = [...]string{
+	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
+	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",
+}
+
+// RevisionsOf returns the main revisions that the encoded effects create, in order.
+func RevisionsOf(effects []byte) (revisions []int64, _ error) {
+	r := effectReader{buf: effects}
+	for len(r.buf) > 0 {
+		kind, err := r.kind()
+		if err != nil {
+			return nil, err
+		}
+		var last int64
+		for _, field := range effectFields[kind] {
+			if field == 'n' {
+				last = r.num()
+			} else {
+				r.bytes()
+			}
+		}
+		if kind == effectRevision {
+			revisions = append(revisions, last)
+		}
+		for rows := last; kind == effectRecords && rows > 0 && r.err == nil; rows-- {
+			if r.bytes(); r.num() != 0 {
+				r.bytes()
+			}
+		}
+	}
+	return revisions, r.err
+}
+
 var errShortEffect = errors.New("mvcc: an encoded change is truncated")
 
 // effectReader decodes effects. Byte strings alias the input.

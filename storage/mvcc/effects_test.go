@@ -3,6 +3,7 @@ package mvcc_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -50,6 +51,21 @@ func TestEffectsCutShort(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, `"other"="" c2 m2 v1`, s.read(`range "\x00" "\x00"`))
 	s.checkLayout(t)
+}
+
+func TestRevisionsOf(t *testing.T) {
+	e := mvcc.NewEffects(everyEffect())
+	e.Revision(300)
+	e.Bulk(&mvcc.BulkDelete{Keys: 1, KeyBytes: 1, Lease: 1, First: []byte{1}, Last: []byte{1}})
+	e.LeaseJoin(1, 1)
+	e.LeaseLeave(1, 1)
+	e.Revision(301)
+	revisions, err := mvcc.RevisionsOf(e.Bytes())
+	require.NoError(t, err)
+	require.Equal(t, []int64{2, 300, 301}, revisions)
+
+	_, err = mvcc.RevisionsOf(e.Bytes()[:len(e.Bytes())-1])
+	require.ErrorContains(t, err, "truncated")
 }
 
 func TestEffectsRefused(t *testing.T) {
@@ -135,6 +151,7 @@ func FuzzAdd(f *testing.F) {
 		group := mvcc.GroupID(100 + n%1000)
 		store, err := mvcc.Open(s.db, group)
 		require.NoError(t, err)
+		revisions, revisionsErr := mvcc.RevisionsOf(data)
 		b := store.NewBatch()
 		if err := b.Add(1, 1, data); err != nil {
 			b.Drop()
@@ -142,6 +159,8 @@ func FuzzAdd(f *testing.F) {
 		}
 		out, err := b.Commit()
 		require.NoError(t, err)
+		require.NoError(t, revisionsErr)
+		require.Equal(t, slices.Max(append(revisions, 1)), store.Revision())
 		readAll(t, store, out)
 
 		again, err := mvcc.Open(s.db, group)

@@ -5,6 +5,8 @@
 // The package has no long-lived goroutine. It is called by requests and by the groups' loops. A call from a
 // loop never blocks. storage/evaluate evaluates the requests, and storage/group writes the log.
 //
+// [FindAbandoned] stands apart: it examines the logs for --force-new-cluster, before any group runs.
+//
 // # Invariants
 //
 //  1. Revisions are handed out only while every group is fenced with the epoch, and every decision

@@ -1,0 +1,52 @@
+package group
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// EachUnapplied skips the entries that the applier would drop. Such an entry can be committed although a later epoch has
+// reused its revisions, so the log must not be cut there.
+func TestEachUnapplied(t *testing.T) {
+	fs := engine.NewMem()
+	l, db := openLogs(t, fs), openDB(t, fs, "state", func(err error) { t.Error(err) })
+	defer l.close(t)
+	defer func() { require.NoError(t, db.Close()) }()
+	store, err := mvcc.Open(db, mvcc.CoreGroup)
+	require.NoError(t, err)
+	var logged []*raftpb.Entry
+	for i, e := range []entry{
+		{kind: KindFence, epoch: 2},
+		{kind: KindEffects, epoch: 2, number: 1},
+		{kind: KindEffects, epoch: 2, number: 1}, // repeated
+		{kind: KindEffects, epoch: 2, number: 3}, // out of order
+		{kind: KindFence, epoch: 3},
+		{kind: KindFence, epoch: 2},              // late
+		{kind: KindEffects, epoch: 2, number: 1}, // late
+		{kind: KindCompletion, epoch: 3, number: 1, id: 9},
+		{kind: KindEnd, epoch: 3, number: 2},
+	} {
+		logged = append(logged, logEntry(uint64(i+1), 1, 0))
+		logged[i].Data = e.encode()
+	}
+	require.NoError(t, l.log.BeginEmpty())
+	l.write(appendMessage(1, 1, 1, logged...))
+
+	var got []Unapplied
+	require.NoError(t, l.log.EachUnapplied(store, func(e Unapplied) error {
+		e.Effects = nil
+		got = append(got, e)
+		return nil
+	}))
+	require.Equal(t, []Unapplied{
+		{Index: 1, Epoch: 2, Kind: KindFence, Committed: true},
+		{Index: 2, Epoch: 2, Kind: KindEffects},
+		{Index: 5, Epoch: 3, Kind: KindFence},
+		{Index: 8, Epoch: 3, Kind: KindCompletion, Completes: 9},
+	}, got)
+}

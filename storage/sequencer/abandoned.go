@@ -1,0 +1,164 @@
+package sequencer
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// StoredReplica is a replica that has not been opened yet.
+type StoredReplica struct {
+	Log interface {
+		EachUnapplied(*mvcc.Store, func(group.Unapplied) error) error
+	}
+	Store *mvcc.Store
+}
+
+// FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if its sequencer lost the
+// leadership before the entry was committed. The next sequencer then reuses the entry's revisions, so
+// --force-new-cluster must not commit it.
+//
+// For each replica, first holds the index of the first abandoned entry, or 0 if none is found. No entry from that index
+// on was ever committed. newestEpoch is the highest epoch in any state or log. replicas[0] must be core's replica.
+//
+// NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
+// proves nothing, because a crash can leave it below acknowledged writes.
+func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint64, newestEpoch uint64, _ error) {
+	s := survey{replicas: replicas, lowestRevision: map[uint64]int64{}}
+	id, others, err := replicas[0].Store.Decision()
+	if err != nil {
+		return nil, 0, err
+	}
+	s.decisionID = id
+	if s.decision, err = revisionsByGroup(others); err != nil {
+		return nil, 0, err
+	}
+	candidates := make([][]loggedWrite, len(replicas))
+	for i, r := range replicas {
+		if candidates[i], err = s.readLog(r); err != nil {
+			return nil, 0, fmt.Errorf("sequencer: cannot read the log of raft group %d: %w", r.Store.Group(), err)
+		}
+	}
+	first = make([]uint64, len(replicas))
+	for i, writes := range candidates {
+		for _, w := range writes {
+			abandoned, err := s.isAbandoned(ctx, w)
+			if err != nil {
+				return nil, 0, err
+			}
+			if abandoned {
+				first[i] = w.index
+				break
+			}
+		}
+	}
+	return first, s.newestEpoch, nil
+}
+
+// survey holds the facts that FindAbandoned has collected from all replicas.
+type survey struct {
+	replicas    []StoredReplica
+	newestEpoch uint64
+	// lowestRevision holds, for each epoch, the lowest revision in that epoch's unapplied entries.
+	lowestRevision map[uint64]int64
+	// decisionID identifies the last multi-group change that core has applied.
+	decisionID uint64
+	// decision holds that change's revisions in each group other than core.
+	decision map[mvcc.GroupID][]int64
+}
+
+// loggedWrite is an unapplied entry that creates revisions.
+type loggedWrite struct {
+	group        mvcc.GroupID
+	index, epoch uint64
+	// completed is the ID of the last multi-group change that the group completes before this entry.
+	completed uint64
+	// byGroup holds the entry's revisions in each group that it changes. Only a decision changes several groups.
+	byGroup map[mvcc.GroupID][]int64
+	// revisions holds all of the entry's revisions, sorted. It is not empty.
+	revisions []int64
+}
+
+// readLog adds a replica's log to the survey. It returns the writes that are not known to be committed.
+func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
+	applied := r.Store.Applied()
+	completed := applied.Completed
+	s.newestEpoch = max(s.newestEpoch, applied.Epoch)
+	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) (err error) {
+		s.newestEpoch = max(s.newestEpoch, e.Epoch)
+		if e.Kind == group.KindCompletion { // Its revisions belong to its decision, which may be from an older epoch.
+			completed = max(completed, e.Completes)
+			return nil
+		}
+		w := loggedWrite{group: r.Store.Group(), index: e.Index, epoch: e.Epoch, completed: completed}
+		if w.byGroup, err = revisionsByGroup(e.Others); err != nil {
+			return err
+		}
+		if w.byGroup[w.group], err = mvcc.RevisionsOf(e.Effects); err != nil {
+			return err
+		}
+		for _, revisions := range w.byGroup {
+			w.revisions = append(w.revisions, revisions...)
+		}
+		if len(w.revisions) == 0 {
+			return nil
+		}
+		slices.Sort(w.revisions)
+		if _, known := s.lowestRevision[w.epoch]; !known || w.revisions[0] < s.lowestRevision[w.epoch] {
+			s.lowestRevision[w.epoch] = w.revisions[0]
+		}
+		if !e.Committed {
+			uncommitted = append(uncommitted, w)
+		}
+		return nil
+	})
+	return uncommitted, err
+}
+
+// isAbandoned reports whether the survey proves that w was never committed. It knows three proofs.
+func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
+	highest := w.revisions[len(w.revisions)-1]
+	// 1. A newer epoch has used a revision <= highest. But an epoch begins above all committed revisions.
+	for epoch, lowest := range s.lowestRevision {
+		if epoch > w.epoch && lowest <= highest {
+			return true, nil
+		}
+	}
+	// 2. The group must still complete core's last decision, which has a revision <= highest. But the revisions in a
+	// group only increase.
+	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
+		return true, nil
+	}
+	// 3. Another group has applied a different change with one of w's revisions. But revisions are unique.
+	for _, r := range s.replicas {
+		applied := r.Store.Applied()
+		_, isPart := w.byGroup[r.Store.Group()]
+		if applied.Epoch <= w.epoch || isPart && applied.Completed >= w.index { // The change may be w's own completion.
+			continue
+		}
+		for _, revision := range w.revisions {
+			if found, err := r.Store.HasChange(ctx, revision); found || err != nil {
+				return found, err
+			}
+		}
+	}
+	return false, nil
+}
+
+// revisionsByGroup returns the revisions in a decision's encoded effects on the groups other than core.
+func revisionsByGroup(encoded []byte) (map[mvcc.GroupID][]int64, error) {
+	effects, err := decodeEffects(encoded)
+	if err != nil {
+		return nil, err
+	}
+	byGroup := map[mvcc.GroupID][]int64{}
+	for _, e := range effects {
+		if byGroup[e.Group], err = mvcc.RevisionsOf(e.Effects); err != nil {
+			return nil, err
+		}
+	}
+	return byGroup, nil
+}

@@ -1,0 +1,109 @@
+package sequencer
+
+import (
+	"log/slog"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// stored describes one replica for FindAbandoned.
+type stored struct {
+	// epoch, completed, revisions and decision describe the state. The decision has the ID 50.
+	epoch, completed uint64
+	revisions        []int64
+	decision         []byte
+	// log holds the unapplied entries. Their indexes begin at 100.
+	log []group.Unapplied
+}
+
+func (s stored) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
+	for i, e := range s.log {
+		e.Index = uint64(100 + i)
+		if err := fn(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s stored) open(t *testing.T, db *engine.DB, id mvcc.GroupID) StoredReplica {
+	t.Helper()
+	store, err := mvcc.Open(db, id)
+	require.NoError(t, err)
+	b := store.NewBatch()
+	b.SetEpochPosition(s.epoch, 1)
+	b.SetCompleted(s.completed)
+	if s.decision != nil {
+		require.NoError(t, b.SetDecision(50, s.decision))
+	}
+	require.NoError(t, b.Add(99, 1, putsAt(s.revisions...)))
+	_, err = b.Commit()
+	require.NoError(t, err)
+	return StoredReplica{Log: s, Store: store}
+}
+
+func putsAt(revisions ...int64) []byte {
+	e := mvcc.NewEffects(nil)
+	for _, r := range revisions {
+		e.Revision(r)
+		e.Put(0, []byte("k"), mvcc.Head{Create: r, Version: 1}, 0, nil)
+	}
+	return e.Bytes()
+}
+
+func TestFindAbandoned(t *testing.T) {
+	const podsID = 2
+	write := func(epoch uint64, revisions ...int64) group.Unapplied {
+		return group.Unapplied{Kind: group.KindEffects, Epoch: epoch, Effects: putsAt(revisions...)}
+	}
+	inPods := func(revision int64) []byte {
+		return encodeEffects([]evaluate.GroupEffects{{Group: podsID, Effects: putsAt(revision)}})
+	}
+	decision := func(epoch uint64, revision int64) group.Unapplied {
+		return group.Unapplied{Kind: group.KindDecision, Epoch: epoch, Others: inPods(revision)}
+	}
+	completion := func(epoch, id uint64, revision int64) group.Unapplied {
+		return group.Unapplied{Kind: group.KindCompletion, Epoch: epoch, Completes: id, Effects: putsAt(revision)}
+	}
+	logOf := func(entries ...group.Unapplied) stored { return stored{epoch: 2, log: entries} }
+	committed := write(2, 11)
+	committed.Committed = true
+
+	for name, c := range map[string]struct {
+		core, pods stored
+		// want holds the first abandoned index in core and in pods.
+		want [2]uint64
+	}{
+		"one epoch":                     {core: logOf(write(2, 11)), pods: logOf(write(2, 10), write(2, 12))},
+		"a newer epoch in a log":        {core: logOf(write(3, 13)), pods: logOf(write(2, 10), write(2, 12))},
+		"a newer epoch in a state":      {core: stored{epoch: 3, revisions: []int64{11, 13}}, pods: logOf(write(2, 10), write(2, 12))},
+		"a write without a revision":    {core: logOf(write(3, 11)), pods: logOf(write(2))},
+		"a committed write":             {core: logOf(write(3, 11)), pods: logOf(committed)},
+		"a decision that is due":        {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10))},
+		"a completed decision":          {core: stored{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
+		"a late completion in a log":    {core: logOf(decision(2, 11), write(2, 12)), pods: logOf(completion(3, 100, 11))},
+		"a late completion in a state":  {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{11}}},
+		"reused in a log":               {core: logOf(write(3, 12)), pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
+		"reused by a logged decision":   {core: logOf(decision(3, 11)), pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
+		"reused by an applied decision": {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
+		"reused in a state":             {core: stored{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
+		"an abandoned decision":         {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db, err := engine.Open(engine.Config{
+				Dir: "state", FS: engine.NewMem(), Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+			})
+			require.NoError(t, err)
+			defer func() { require.NoError(t, db.Close()) }()
+			first, _, err := FindAbandoned(t.Context(), []StoredReplica{c.core.open(t, db, mvcc.CoreGroup), c.pods.open(t, db, podsID)})
+			require.NoError(t, err)
+			require.Equal(t, c.want[:], first)
+		})
+	}
+}
