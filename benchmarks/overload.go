@@ -67,8 +67,8 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// slack keeps the overloading clients running until the nodes have stopped renewing their leases. These clients
-	// also start first, so the overload covers all renewals.
+	// The overload must cover all of the nodes' lease renewals. So the overloading clients start before the nodes, and
+	// keep running for slack after the nodes stop.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))

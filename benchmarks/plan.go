@@ -288,14 +288,15 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides returns two copies of each peer: the original, and one with peer.overrides set.
+// withOverrides lists each server under test twice: once unchanged, and once with separate addresses for events, leases
+// and pods (see [peer.overrides]).
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
-			// The last peer is the baseline, so it must stay last.
+			// Results are compared with the last server in the list, so keep the original last.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

@@ -18,8 +18,8 @@ import (
 // This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
 // go through admit. RangeStream goes through admitStream, because only its handler sees the request.
 
-// admit runs a call once it is admitted. A long list holds its seats until its answer is sent. Any other call holds its
-// seats until its handler returns.
+// admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
+// handler returns, except that a long list keeps them until its answer is sent.
 func (s *Server) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if s.cfg.Admission == nil {
 		return handler(ctx, req)
@@ -134,7 +134,8 @@ func (s *Server) serveLongList(
 // cpuShare tracks whether a long list holds a processor (see admission.Visit.AcquireProcessor).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list request holds no processor. It is always set for a short list.
+	// noProcessor is set while the list holds no processor. Only long lists take one, so it is always set for a short
+	// list.
 	noProcessor bool
 }
 
@@ -158,10 +159,11 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 	return err
 }
 
-// waitForProcessor blocks until a long list gets a processor.
+// waitForProcessor blocks until a long list request may use the CPU. Only a limited number of long lists run at once
+// (see [admission.Visit.AcquireProcessor]).
 func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for the quorum before it takes one of the processors that long lists share.
-	// Otherwise, during a loss of quorum, it would hold that processor and block serializable lists.
+	// A linearizable list waits for the quorum before it takes a processor. Otherwise, during a loss of quorum, it
+	// would hold one of the few shared processors and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

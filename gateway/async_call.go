@@ -35,7 +35,8 @@ type asyncCall struct {
 	call     *transport.Call
 	// authVersion is the version of the auth table that authorized the write.
 	authVersion member.TableVersion
-	// visit holds the call's seat. It is empty while the call is queued.
+	// visit holds the call's seat, its share of the concurrency that the [admission.Limiter] allows. It is empty while
+	// the call is queued.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
@@ -121,7 +122,7 @@ func (c *asyncCall) dequeue(err error) {
 	c.refuse(err)
 }
 
-// refuse answers a call that got no seat.
+// refuse returns err to the client of a call that was not admitted.
 func (c *asyncCall) refuse(err error) {
 	c.server.waitEnded(c.ctx, c.req, err)
 	c.answerNow(nil, err)

@@ -117,7 +117,7 @@ func (w *listWriter) ensureRoom() {
 	}
 }
 
-// flush appends the current chunk to w.out, and inserts the aliased values at their offsets.
+// flush appends the current chunk to w.out, and inserts the uncopied values (w.aliases) at their offsets.
 func (w *listWriter) flush() {
 	if w.chunk == nil {
 		return

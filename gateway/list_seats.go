@@ -46,9 +46,9 @@ var _ wireMessage = (*heldAnswer)(nil)
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	// Append an empty buffer, to learn when the answer has been sent. gRPC then returns that buffer to markPool, which
-	// releases the list's admission seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC never puts a smaller buffer back into its pool.
+	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
+	// this buffer, and Put releases the request's seats.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC does not call Put for a buffer smaller than this.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.

@@ -59,8 +59,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if the list is too long for grpcDefaultLimit, but might fit without its padding. sendLong then
-	// returns errPaddingExceedsLimit.
+	// padded is set if the list exceeds grpcDefaultLimit, but might fit without its padding (see [appendPadding]).
+	// sendLong then returns errPaddingExceedsLimit, and the caller sends the list in one piece.
 	padded bool
 }
 
@@ -176,8 +176,8 @@ func (l *longList) finish() error {
 // appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write Count even though it is 0. The padding consists of Count fields, and the client uses the last Count
-		// that it sees. So the real Count must follow the padding.
+		// Write Count even though protobuf normally omits a zero. The padding consists of dummy Count fields, and the
+		// client keeps the last Count that it reads. So the real Count must follow the padding.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)

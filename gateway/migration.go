@@ -165,8 +165,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
-			// Once the migration's row is written below, the cluster refuses all other writes. So first check that the
-			// cluster is not in use.
+			// Check that the cluster is empty before recording the migration. Once it is recorded, the cluster refuses
+			// all other writes.
 			if what, err := s.contents(ctx); err != nil || what != "" {
 				return cmp.Or(err, errNotEmpty(what))
 			}

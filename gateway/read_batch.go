@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the calls that have been admitted but not yet notified. Each read that this batch answers frees its
-	// admission seat, which may go to a waiting call.
+	// handoff holds the calls that have been admitted but not yet woken. Each answered read frees a seat (its share of
+	// the concurrency limit), which can admit a waiting call. [readBatch.notify] wakes these calls.
 	handoff admission.Handoff
 }
 

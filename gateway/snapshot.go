@@ -46,7 +46,8 @@ type snapshotSender struct {
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// mayContinue returns an error once the copy must end (see newCopyGuard).
+	// mayContinue returns an error if the transfer has exceeded its time limit, or if the user is no longer an
+	// administrator (see newCopyGuard).
 	mayContinue func() error
 }
 

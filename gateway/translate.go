@@ -11,9 +11,8 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Pass a negative revision through unchanged. It normally means the current revision, but there is one
-	// exception. In a store that has been compacted, a range inside a transaction treats a negative revision as
-	// compacted, and fails.
+	// Do not replace a negative revision with 0. Both normally mean the current revision. But inside a transaction, a
+	// range with a negative revision fails as compacted if the store has been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,

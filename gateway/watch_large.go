@@ -163,7 +163,7 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		if out == nil { // Begin the response late, in case a compaction makes the read fail.
+		if out == nil { // Start the response late: a compaction may make the read fail.
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
 			}

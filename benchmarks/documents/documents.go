@@ -59,7 +59,7 @@ func Event(i int) []byte {
 
 // Node returns version v of node i.
 func Node(i, v int) []byte {
-	const nodes = 1 << 24 // an offset beyond all pod numbers
+	const nodes = 1 << 24 // keeps node numbers apart from pod numbers
 	return Pod(nodes+i, v, NodeBytes)
 }
 

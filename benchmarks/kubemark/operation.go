@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // failed calls of the load, until the next step or the load's end
+	failed int // calls that failed from this step's start until the next step
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store -failed for now. settleFailures later adds the new total, which gives the number of failures since the step
-	// began.
+	// Start the count at -failed. settleFailures later adds the new total, which leaves only the failures since the
+	// step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -101,7 +101,7 @@ var ErrNotServed = errors.New("mix: a request or watch failed unexpectedly")
 
 func (r *run) fail(err error) { r.cancel(fmt.Errorf("%w: %w", ErrNotServed, err)) }
 
-// Run fills the store and sends the mix.
+// Run fills the store, sends it the mix of requests for a cluster of cfg.Nodes nodes, and reports the measurements.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

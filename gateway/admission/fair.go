@@ -18,9 +18,9 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration (fairQueues.guess) that a queue is charged when one of its
-	// requests starts. A stall leaves the estimate far too high. Without the cap, the queue's next requests would be
-	// delayed until the charge is corrected.
+	// maxDurationEstimate caps the estimated duration of a request (fairQueues.guess). A queue is charged this estimate
+	// when one of its requests starts, and the charge is corrected when the request ends. After a stall the estimate is
+	// far too high, so without the cap it would delay the queue's next requests.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 

@@ -117,8 +117,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. It returns the reason if the request is refused.
-// Otherwise it returns the constant admitted, even if the request is still waiting.
+// enqueue queues a request, and adds its size to waitingBytes. If a limit is exceeded, it refuses the request and
+// returns the reason. A result of admitted means only that the request was not refused: it may still be waiting.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -1,7 +1,7 @@
 package admission
 
-// A Handoff collects requests that were waiting and have just been given seats. It is owned by a single
-// goroutine, which calls Notify after releasing all its locks.
+// A Handoff collects waiting requests that have just been given seats (their share of a concurrency limit). One
+// goroutine owns it, and calls Notify after releasing all its locks.
 type Handoff struct {
 	first, last *waiter
 	finished    []*Ticket

@@ -25,7 +25,8 @@ const (
 	DefaultMaxMutatingInflight = 200
 )
 
-// maxLimit bounds the seats of any gate.
+// maxLimit is the largest concurrency limit that can be set for a resource. estimate.width also uses it to clamp
+// RangeRequest.Limit.
 const maxLimit = 1 << 20
 
 // Password checks may use at most 1/passwordShare of the processors.
@@ -36,8 +37,8 @@ const defaultMaxWait = 15 * time.Second
 
 // Config configures a Limiter.
 type Config struct {
-	// MaxInflight is the number of seats for reads. MaxMutatingInflight is the number of seats for writes. 0
-	// means no limit.
+	// MaxInflight limits concurrent reads, and MaxMutatingInflight limits concurrent writes. Both count seats: a
+	// running request takes one seat, and a large list takes several. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
 	// Resources sets additional limits for individual resources.
 	Resources route.Numbers
@@ -87,7 +88,7 @@ type Limiter struct {
 	gates    [numClasses]*gate
 	maxWidth int
 
-	// cpuSem is a semaphore. It holds one token for each long list that is using a processor.
+	// cpuSem limits how many long list requests can use a processor at once; see [Visit.AcquireProcessor].
 	cpuSem chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.

@@ -128,8 +128,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	return true
 }
 
-// advanceLocked takes the request through its gates until it has to wait, is refused, or has passed
-// them all.
+// advanceLocked takes the request through its concurrency limits (see [gate]), one by one. It stops when the request
+// has to wait, is refused, or has passed them all.
 func (t *Ticket) advanceLocked(h *Handoff) {
 	v := &t.visit
 	why := admitted

@@ -50,13 +50,14 @@ func (v *Visit) addGate(g *gate, width int) {
 	}
 }
 
-// Admitted reports whether the request has passed all gates and counts as executing.
+// Admitted reports whether the request has passed all of its concurrency limits (see [gate]), and so counts as
+// executing.
 func (v *Visit) Admitted() bool { return v.admitted }
 
 // IsList reports whether the request is a list. If so, the caller should pass the size of the answer to RecordListSize.
 func (v *Visit) IsList() bool { return v.list != nil }
 
-// width returns the number of seats that the request takes.
+// width returns the request's share of the concurrency limit, in seats (see [gate]).
 func (v *Visit) width() int {
 	if v.count == 0 {
 		return 1

@@ -15,7 +15,7 @@ const (
 	keyBytes = 128
 	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
-	// One list takes at most 1/listShare of its class's seats.
+	// One list takes at most 1/listShare of the seats that all lists share.
 	listShare = 4
 )
 
@@ -53,7 +53,8 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	return (v.list.width(r) - 1) * seatBytes
 }
 
-// width returns the seats that a list needs, before the limits of the gates apply.
+// width estimates how many seats (units of concurrency) a list needs, from its expected size. It does not apply the cap
+// that listShare sets.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
 	// Clamp the limit, because clients may send any number.

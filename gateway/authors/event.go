@@ -110,7 +110,7 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			break
 		}
 		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
-			r.Verb, r.Revision = auditlog.Finalize, 0 // Before Kubernetes 1.38, the response has the previous revision.
+			r.Verb, r.Revision = auditlog.Finalize, 0 // Before Kubernetes 1.38, the response lacks the deletion's revision.
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
 				return nil // The update changed nothing.

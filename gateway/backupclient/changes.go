@@ -40,7 +40,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark returns nil if the cluster's history contains the mark.
+// checkMark returns nil if the revision that m identifies is part of the cluster's current history (see [backup.Mark]).
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

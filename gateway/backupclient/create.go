@@ -79,7 +79,7 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip is the newest mark in the previous backup's line (see backup.Line), or zero.
+	// tip marks the newest stored revision of the previous backup's [backup.Line]. It is zero if there is none.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -169,9 +169,11 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the backup.Line for a new full backup. If the member confirms that the
-// cluster's history has not diverged, chooseLine returns the previous backup's line. If the member cannot tell
-// whether the history has diverged, chooseLine sets m.Unconfirmed.
+// chooseLine returns the name of the [backup.Line] (one unbroken history of the cluster) that a new full backup belongs
+// to.
+//
+// The backup joins the previous backup's line if the member confirms that its history continues that line. If the
+// member can neither confirm nor deny this, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// The name of a new [backup.Line] depends only on the cluster and the previous backup, so that concurrent writers
 	// choose the same name.

@@ -29,7 +29,7 @@ type FollowConfig struct {
 	// Dial is called for each connection, so it may load certificates that have changed.
 	Dial       func() (dial.Config, error)
 	Repository backup.Config
-	// Interval is the time between segments.
+	// Interval is how often new changes are stored in the repository, as a [backup.Segment].
 	Interval time.Duration
 	// IncrementalEvery is the time between backups.
 	IncrementalEvery time.Duration
@@ -225,8 +225,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start copying changes into segments now, from the backup's revision. By the time the backup finishes, that
-	// revision might be compacted.
+	// Start following changes from the backup's revision now. By the time the backup finishes, that revision might be
+	// compacted.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

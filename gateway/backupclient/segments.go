@@ -25,7 +25,8 @@ const (
 	lastSegmentLimit = 5 * time.Second
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
-	// stepsPerCheck is the number of calls of segmenter.step between two calls of checkLine.
+	// stepsPerCheck is the number of segmenter steps between two calls of checkLine, which checks that the segments
+	// still have a base backup.
 	stepsPerCheck = 30
 )
 
@@ -91,7 +92,7 @@ func (s *segmenter) step(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from: // Meanwhile a backup has started a new backup.Line.
+	case s.next != from: // A new backup reset s.next during add; ignore the result.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
@@ -142,7 +143,7 @@ func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from || s.baseID != baseID: // Meanwhile a backup has begun a new line, or has finished.
+	case s.next != from || s.baseID != baseID: // Meanwhile a backup started a new backup.Line, or one finished.
 	case other >= 0:
 		s.baseID = c.Backups[other].ID
 	default:

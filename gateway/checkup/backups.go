@@ -64,7 +64,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	return []Finding{f}
 }
 
-// regularInterval returns the interval between the last maxBackups backups, or 0 if they show no schedule.
+// regularInterval returns the median interval between consecutive backups, among the last maxBackups. It returns 0 if
+// there are too few backups, or if they do not appear to run on a schedule.
 func regularInterval(times []time.Time) time.Duration {
 	if len(times) < maxBackups {
 		return 0

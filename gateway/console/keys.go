@@ -179,8 +179,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the number of keys counted in a folder between two checks of countTime. Even after the time is up,
-	// each folder is counted up to fewKeys.
+	// fewKeys is the number of keys counted in a folder between two checks of countTime. So the first fewKeys keys of
+	// each folder are counted even after the time is up.
 	fewKeys = 250
 )
 

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// moments are the query parameters that hold a moment.
+// moments lists the query parameters that select a point in the history (see [historyclient.ParseMoment]).
 var moments = []string{"at", "from", "to"}
 
 // redirectToUTC redirects a request that carries the browser's time zone in a "zone" parameter. The new URL has its
@@ -101,8 +101,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never clear t.Lacks. Only the first read asks by time, so only that read can tell that the time is older than the
-	// history's oldest timestamp. Later reads ask by revision.
+	// Never clear t.Lacks. Only the first read asks by time, so only it can detect that the time is older than the
+	// history. Later reads ask for the pinned revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

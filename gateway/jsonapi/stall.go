@@ -31,7 +31,7 @@ func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(ti
 	return n, nil
 }
 
-// stallWriter applies writeLong to the long responses of an HTTP request.
+// stallWriter is an http.ResponseWriter that times out if the client stops reading a long response (see writeLong).
 type stallWriter struct {
 	http.ResponseWriter
 	timeout time.Duration

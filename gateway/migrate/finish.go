@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash of both clusters at the revision FinishResult.Compared. That revision may be below
-	// FinishResult.Revision, because leases may expire after the comparison.
+	// Hash is the hash that both clusters had at revision Compared. Compared can be lower than Revision, because leases
+	// can expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -121,8 +121,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Read the users first, because this may require a slow snapshot download. After the catch-up with the source, the
-	// download would delay the clients that are waiting to switch to the destination.
+	// Read the users before catching up with the source. Reading them may require a slow snapshot download, and doing
+	// that later would delay the clients that are waiting to switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err

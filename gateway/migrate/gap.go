@@ -43,7 +43,7 @@ type gap struct {
 	perRevision int
 	// nextRev is the revision that the next deletions will get.
 	nextRev int64
-	// end is the source's compacted revision.
+	// end is the revision at which the gap ends, which is the source's compacted revision.
 	end int64
 }
 

@@ -241,8 +241,8 @@ func (m *mirror) close() {
 	}
 }
 
-// begin starts or resumes a migration. If it succeeds, the destination has all revisions that precede the start of the
-// source's watch.
+// begin starts or resumes a migration. On success, a watch on the source is open, and the destination has every
+// revision before the watch's start revision.
 func (m *mirror) begin(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {

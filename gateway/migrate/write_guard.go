@@ -11,9 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// Lease expiries at the source do not count as client writes, because leases keep expiring for an hour after
-// the last kube-apiserver has stopped. The migration can safely miss an expiry, because the destination expires
-// the same lease by itself.
+// A lease expiry at the source does not count as a client write, because leases keep expiring for an hour after the
+// last kube-apiserver has stopped. Missing an expiry is safe: the destination expires the same lease by itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {
@@ -52,7 +51,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is one of the keys written in the last counted revision.
+	// key is a key from the most recent client write that was found.
 	key []byte
 }
 

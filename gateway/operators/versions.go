@@ -346,12 +346,13 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// Do not report one resource's h.Since for a page that spans several resources, as a query without a path does.
-		// If h.Partly is set, the history does not cover rest.Key, and h.Since is valid only for that key's resource.
+		// The previous page stopped at q.after. Read the remaining versions of that key first, and then continue with
+		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// Ignore h.Since if it describes only one resource but the query spans all resources. h.Partly means that
-			// the history does not cover rest.Key, and h.Since then applies only to that key's resource.
+			// Ignore h.Since if it describes only one resource but the query spans all resources (it has no path).
+			// h.Partly means that the history does not cover rest.Key. h.Since then applies only to that key's
+			// resource.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

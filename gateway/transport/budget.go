@@ -32,8 +32,8 @@ const (
 	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to run again. If this
 	// budget is full, such answers are still queued, but new calls must wait.
 	keptAnswers = iota
-	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. These answers
-	// wait only for the connection's window.
+	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. Only
+	// connection-level flow control can delay these answers.
 	fittingReads
 	// wideReads is the budget for read-only calls whose answers exceed the stream's send window. These answers wait
 	// until the client reads that stream.
@@ -50,7 +50,7 @@ var errUnread = status.Error(codes.Unknown,
 // must wait for room in that budget.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
-	case s.budget != nil: // The call is being repeated, and already has room reserved.
+	case s.budget != nil: // The call is running again, and has already reserved room.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false

@@ -56,7 +56,8 @@ type Call struct {
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
-	// uploadBytes is the announced length of a request that needs an upload turn.
+	// uploadBytes is the announced length of a large request, which must wait for its turn to be received. See
+	// [uploads].
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool

@@ -75,7 +75,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory held by incomplete messages, and by requests that wait for a budget.
+	// unfinished is the memory held by incomplete messages, and by requests that wait until a [budget] has room for
+	// their responses.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
@@ -84,8 +85,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
-	// lastAnswers is the last [Answers] batch that added an answer to this connection. It keeps the batch from listing
-	// the connection again for each answer. Answers.Send clears it.
+	// lastAnswers is the [Answers] batch that most recently added an answer for this connection. Answers.Add checks it
+	// to avoid adding the connection to the same batch repeatedly. Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender

@@ -23,7 +23,8 @@ type Corker interface {
 
 var _ Corker = (*serverStream)(nil)
 
-// corks tracks the corked streams of a connection. conn.mu guards it.
+// corks tracks the streams of a connection that have announced that they are about to send (see [Corker]). conn.mu
+// guards it.
 type corks struct {
 	// count is the number of corked calls.
 	count int

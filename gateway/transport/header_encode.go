@@ -20,7 +20,7 @@ import (
 // Only two fields are inserted into the client's HPACK table: the content type and the OK status. Nearly every answer
 // has both. All other fields are sent as literals, so the encoder needs no copy of the table.
 type encoder struct {
-	// tableLen counts the entries in the client's table.
+	// tableLen counts the entries that the encoder has inserted into the client's HPACK dynamic table.
 	tableLen int
 	// typeAt and okAt are the positions of the content type and of the OK status in the client's table.
 	// Positions count from 1, in the order of insertion. 0 means that the field has not been inserted yet.

@@ -111,8 +111,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// A client that does not read can stall the connection without blocking a write. That happens when the connection
-	// waits for the socket's send queue to drain, before it sends more data or finishes closing.
+	// Close the connection if the client has stopped reading. That does not always block a write. The connection can
+	// also be stuck waiting for the socket's send queue to drain, before it sends more data or finishes closing.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

@@ -35,7 +35,7 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // All streams opened before the ping's ack are now registered.
+		if c.heardClosing { // All streams opened before the closingPing ack are now registered.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -378,7 +378,7 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Add the window this late so that all SETTINGS read so far apply.
+	s.sendWindow += c.initialWindow // Read initialWindow only now: a SETTINGS frame may have changed it.
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():

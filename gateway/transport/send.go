@@ -40,7 +40,7 @@ type sender struct {
 	flushed int64
 	// lastDataEnd is the output offset at which the last DATA frame ends.
 	lastDataEnd int64
-	// lastDataAt is the tick at which the last DATA frame was added to the output.
+	// lastDataAt is the value of Server.ticks when the last DATA frame was added to the output.
 	lastDataAt uint32
 	// acks counts the ping acks in the pending output.
 	acks int

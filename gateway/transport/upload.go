@@ -204,7 +204,7 @@ func (u *uploads) grantLocked(c *conn, s *Call) {
 	s.neededWindow = 0
 }
 
-// leaveLocked removes a call from the queue for upload turns.
+// leaveLocked removes s from the queue of calls that wait for permission to send a large request (see [uploads]).
 func (u *uploads) leaveLocked(s *Call) {
 	if s.uploadElem != nil {
 		u.waiting.Remove(s.uploadElem)

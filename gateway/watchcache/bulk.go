@@ -104,8 +104,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked ends every watched [span] that overlaps the keys deleted by b. An ended span receives no more events.
-// The hub has not loaded b's events yet, so the span's watchers must catch up by themselves.
+// endBulkLocked stops the delivery of events to every watched key range ([span]) that overlaps the bulk delete b. The
+// watchers of those ranges must catch up by themselves, because the hub has not loaded b's events yet.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {

@@ -73,8 +73,8 @@ func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (re
 	return 0, 0, err
 }
 
-// finishStep ends a catch-up step. It tries to join w to the live watchers of its span, and otherwise queues w
-// for another step. It returns the revision up to which w has received everything.
+// finishStep ends a catch-up step, and returns the revision up to which w has received all events. If w has caught up,
+// it joins the live watchers of its key range (see [span]). Otherwise it is queued for another step.
 func (s *Stream) finishStep(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {
@@ -220,7 +220,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 // errChunkFull stops a read of the store.
 var errChunkFull = errors.New("watchcache: chunk is full")
 
-// readStore fills the chunk from the store.
+// readStore reads the next chunk of w's events from the store into s.events, and advances w.next past them.
 func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	h := s.hub
 	select {

@@ -161,14 +161,15 @@ type Hub struct {
 	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of the attachments
 	// may be taken. The hub releases mu before waking streams.
 	mu sync.Mutex
-	// pos is the hub's position in the window. All earlier events have been appended to the spans.
+	// pos is the hub's position in the window of recent events. All earlier events have been appended to the logs of
+	// the watched ranges (see [span]).
 	pos position
 	// appended is the revision up to which the hub has appended all events to the logs of the watched ranges (see
 	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set between the two halves of Hub.pass: the hub has updated the spans (the watched ranges), but has
-	// not finished waking their streams. Hub.fanned must not advance meanwhile.
+	// passing is set while the hub has appended events to the watched ranges, but has not finished waking the watchers'
+	// streams. [Hub.advance] sets it, and [Hub.wakeStreams] clears it. Hub.fanned must not advance while it is set.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -243,9 +244,9 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers, or if the window of recent events has grown by a segment. The second case
-	// frees memory. The segments form a linked list, so a sleeping hub keeps alive every segment from its position
-	// (h.pos) on.
+	// Wake the hub if there are watchers. Also wake it if the window of recent events has a new segment, so that old
+	// segments can be freed. The segments form a linked list, so a sleeping hub keeps every segment from h.pos onward
+	// in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check below sees the new watcher.
@@ -463,8 +464,8 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams delivers the wake-ups that [Hub.advance] has recorded. It then raises h.fanned to the last appended
-// revision.
+// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then records in h.fanned that all
+// revisions up to h.appended have been fanned out.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -520,7 +521,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // Earlier events must reach the spans' logs first.
+				break // Flush earlier events before the bulk delete ends any span.
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
@@ -559,8 +560,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim slightly more logs than this pass has appended to, so that trimming keeps up with appending. No log then
-	// keeps old events in memory for long.
+	// Trim slightly more event logs than this pass has appended to, so that trimming keeps up. Old events then do not
+	// stay in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -628,8 +629,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision arranges for s to be woken when h.fanned reaches revision. If s already waits for a lower revision,
-// the call has no effect.
+// wakeAtRevision arranges for s to be woken once the hub has fanned out all events up to revision (see [Hub.fanned]).
+// If s already waits for a lower revision, the call has no effect.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

@@ -81,7 +81,8 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// applyEvents applies all new events to the tree, so that the history may drop them.
+// applyEvents brings the tree up to date with the resource's event history, so that the history can then drop those
+// events.
 func (o *objects) applyEvents() {
 	if !o.isLoaded() {
 		return

@@ -63,10 +63,10 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory of the attachments, including the events that they pin.
+	// bytes is the memory used by the attached previous values and by their events, which a.events keeps alive.
 	bytes atomic.Int64
-	// total points to resources.bytes, which counts the memory of the attached values together with that of the
-	// resources' cached events and objects.
+	// total points to the shared memory counter resources.bytes. That counter includes the attached values as well as
+	// the cached events and objects.
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
@@ -109,7 +109,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Evict the oldest attachments, but keep the newest, which is about to be used.
+	// Drop previous values in the order in which they were attached. Keep the last one, which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

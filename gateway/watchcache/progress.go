@@ -2,15 +2,18 @@ package watchcache
 
 import "cmp"
 
-// Progress at revision R tells a client that all watchers of the stream have received everything up to R. The client
-// may resume from R. So R must be below every event that a watcher still lacks. It must also be at least the highest
-// revision that the client has seen (Stream.maxShown).
+// A progress notification at revision R tells a client that all watchers of the stream have received every event up to
+// R. The client may resume from R, so R has two bounds:
+//   - R must be below every event that a watcher has yet to receive.
+//   - R must be at least the highest revision that the client has seen (Stream.maxShown).
 //
-// Usually all watchers are idle between two events, and R is Hub.fanned. Under constant load, however, there may never
-// be an R within both bounds. For example, watcher A has received revision 15 while 11 is pending for watcher B. By the
-// time B has received 11, A is at 17. So if a progress request cannot be answered, the stream sets a barrier, in this
-// example at 15. No watcher receives anything above the barrier until all watchers have reached it. There is no barrier
-// while a watcher is behind, because catching up may take long.
+// Usually no watcher has pending events, and R is the last revision that the hub has fanned out (Hub.fanned). Under
+// constant load, however, there might never be a revision within both bounds. For example, watcher A has received
+// revision 15 while watcher B still waits for 11. By the time B has received 11, A is at 17.
+//
+// So when the stream cannot answer a progress request, it sets a barrier, at 15 in this example. No watcher receives
+// events above the barrier until all watchers have reached it. The stream sets no barrier while a watcher is catching
+// up on old events, because that may take long.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. Pending requests may share an
 // answer, but a newer request never delays an older one. As in etcd, the request is dropped if the stream has no
@@ -99,8 +102,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// Drop this progress request, and try the later one if there is one. Either the stream has no watchers, or a
-		// watcher added after the request starts above the revision that would be reported.
+		// Drop this request, and try the next one, if any. Either the stream has no watchers left, or a watcher added
+		// after the request starts above the revision that would be reported.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

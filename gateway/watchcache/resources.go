@@ -56,7 +56,8 @@ type resource struct {
 	// missedLists counts the list requests that have missed the cache since the last load. A failed load makes the
 	// count negative, to delay the next attempt.
 	missedLists atomic.Int64
-	// lastRead is the value of resources.clock at the last cache hit.
+	// lastRead records when this resource last had a cache hit. It is a value of resources.clock, which counts the hits
+	// of all resources.
 	lastRead atomic.Int64
 	loading  atomic.Bool
 
@@ -89,8 +90,7 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the starting revision for the event history of a newly cached resource. That history covers the
-	// revisions above origin.
+	// origin is the revision after which the event history of a newly cached resource begins.
 	//
 	// Invariant: a resource that has no history yet has had no events above origin.
 	origin int64
@@ -240,9 +240,10 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all). The total exceeds limit, and the smaller histories
-		// add up to at most limit/2, so the larger ones hold at least limit/2. Each round thus frees about limit/4 or
-		// more, which keeps rounds rare.
+		// Halve every history that is larger than limit/2/len(all).
+		//
+		// Each round frees about limit/4 or more, which keeps rounds rare. Proof: the total exceeds limit, and the
+		// smaller histories add up to at most limit/2. So the larger ones hold at least limit/2.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {

@@ -10,7 +10,7 @@ type span struct {
 	key, end  []byte // as in Watch.Key and Watch.End
 	maxEvents int
 
-	// fresh holds the events of the hub's current pass. Hub.mu guards it.
+	// fresh holds new events until flush moves them to the log. Hub.mu guards it.
 	fresh []*Event
 	// listed is set while the span is in Hub.logs. Hub.mu guards it.
 	listed bool

@@ -115,7 +115,7 @@ type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
 	// recent is a soft size limit that scales with the store's size. Unlike maxBytes, it evicts only events that the
-	// hub has already read.
+	// [Hub] has already fanned out to the watchers.
 	recent *recentLimit
 	// fanned points to Hub.fanned. The hub has read all events up to that revision.
 	fanned *atomic.Int64
@@ -193,8 +193,7 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: the comparison with w.fanned must be strict. If w.fanned equals oldestEnd, the hub's position may still be in
-	// the oldest segment.
+	// NB: use <, not <=. If w.fanned equals oldestEnd, the hub's read position may still be in the oldest segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

@@ -21,8 +21,8 @@ const (
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is the duration of the system call that holds a P. It must be below 10 ms. After 10 ms the monitor
-	// takes the P back and resumes its fast polling.
+	// holdMillis is the duration of the system call that holds a P. It must be below 10 ms. Otherwise the Go runtime's
+	// monitor thread (sysmon) takes the P back and resumes its fast polling.
 	holdMillis = 8
 )
 

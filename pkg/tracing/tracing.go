@@ -59,7 +59,7 @@ type Request struct {
 	at [steps]atomic.Int64
 }
 
-// New returns a Request without marks.
+// New returns a Request in which no step is recorded yet.
 func New(c clock.Clock) *Request { return &Request{clock: c} }
 
 // Mark records the current time for step s. If a retry reaches the step again, the later time replaces the earlier one.

@@ -222,7 +222,8 @@ func (l *Log) runWriter(ctx context.Context) {
 	}
 }
 
-// writeQueue writes the queued requests to tableRequests and to the outbox.
+// writeQueue writes the queued requests to tableRequests. It also adds them to the outbox, from which the other members
+// copy them (see [Log.Outbox]).
 func (l *Log) writeQueue() {
 	l.mu.Lock()
 	rows := l.queue

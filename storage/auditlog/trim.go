@@ -15,7 +15,8 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is how many outbox entries a trim keeps if their age is unknown.
+	// undatedEntries is how many entries trimOutbox keeps if it cannot tell their age. The outbox holds requests for
+	// the other members to copy.
 	undatedEntries = 100
 )
 

@@ -96,7 +96,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 // ClusterID returns the ID of the line's cluster.
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
-// Span is a stretch of a Line. Every revision within a Span can be restored.
+// Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken history of a cluster.
 type Span struct {
 	From, To Point
 	// steps holds, in order, every backup and segment that ends within the span.
@@ -110,8 +110,8 @@ type step struct {
 	segment *Segment
 }
 
-// Spans returns the parts of the line that can be restored, in order. The revisions between two spans cannot
-// be restored.
+// Spans returns the ranges of revisions that can be restored from the backups and segments of l, in order. The
+// revisions between two spans cannot be restored.
 func (l *Line) Spans() (spans []Span) {
 	var steps []step
 	for _, m := range l.Backups {
@@ -155,11 +155,12 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the end of the Span that precedes the hole.
 	From Point
-	// To is the end of the last segment that cannot be restored.
+	// To is the end of the last segment that cannot be restored because of the hole.
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the line has a backup after the hole.
+	// Bridged is true if the same [Line] has a backup at a revision above From. Restorable history resumes at that
+	// backup.
 	Bridged bool
 }
 
@@ -170,8 +171,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Consider only the segments that end before the next backup's revision. Prune may have left a gap before the
-		// other segments, so a gap there does not mean that changes were lost.
+		// Consider only the segments that end before the next backup's revision. A gap before a later segment does not
+		// show that changes were lost, because Prune may have left that gap.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -51,9 +51,9 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has removed some of the changes, so the set may lack deletions. To compensate, the
-	// set also lists the older versions that still exist. Such a set can restore only its last revision,
-	// ChangesHead.To.
+	// Gap is true if a compaction has removed some of the changes, so deletions may be missing from the set. To
+	// compensate, the set lists the older versions that still exist, and a restore drops all other older versions. A
+	// set with a gap can restore only its last revision, To.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.
@@ -62,7 +62,7 @@ type ChangesHead struct {
 	TablesSum uint32 `json:"tables_sum"`
 }
 
-// RevokedTTL is the TTL of a lease that does not exist.
+// RevokedTTL is stored in place of a lease's TTL to record that the lease no longer exists.
 const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.

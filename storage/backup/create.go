@@ -252,9 +252,9 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another backup was added after c.Previous. A Prune may still be running. It always keeps the files of the
-	// newest backup that it has seen. If that backup is not c.Previous, the Prune may remove files that m shares with
-	// c.Previous.
+	// Fail if another backup was added after c.Previous. A Prune may still be running, and it only guarantees to keep
+	// the files of the newest backup that it has seen. If that backup is not c.Previous, the Prune may remove files
+	// that m shares with c.Previous.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

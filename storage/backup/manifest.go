@@ -55,7 +55,7 @@ type Manifest struct {
 	// Line is the name of the backup's [Line], which is one unbroken history of a cluster. Older releases omit the
 	// fields Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
-	// Mark identifies the backup's revision within the history given by the Line field.
+	// Mark identifies the backup's revision unambiguously, even if the cluster has reused revision numbers; see [Mark].
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the time on the member's clock at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`

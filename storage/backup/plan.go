@@ -13,7 +13,7 @@ import (
 // are from the same cluster.
 const Latest = "latest"
 
-// Plan describes how to restore a moment.
+// Plan lists the backup and the segments that restore a cluster to a given [Point].
 type Plan struct {
 	// Point is the moment to restore. Leases, users and roles are restored as the member saw them at Point.Time.
 	Point
@@ -76,8 +76,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
-// Newest returns the plan for the newest moment of the named line. If line is empty, it considers all lines. Newest
-// fails if the newest moment lies beyond a Hole.
+// Newest returns the plan that restores the latest state in the named [Line]. If line is empty, it considers all lines.
+// Newest fails if missing revisions (a [Hole]) make that state unreachable.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's latest state is unknown; "+
@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that reaches the newest state. Normally this is the Line with the newest
-// backup. But another Line wins if it reaches a later state of the same cluster.
+// newestEnd returns the newest point in any of the lines. This is the end of the [Line] with the newest backup, unless
+// another line reaches a later state of the same cluster.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -108,7 +108,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 	return newest
 }
 
-// lineEnd is the newest point of a Line.
+// lineEnd is the newest point of a [Line], one unbroken history of a cluster.
 type lineEnd struct {
 	Point
 	// plan leads to the newest restorable point of the Line.
@@ -206,8 +206,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for detecting a clock jump. Only a longer interval between two consecutive steps (backups or
-// segments) can count as a jump.
+// minJump is the threshold for detecting a clock jump. Two consecutive backups or segments must be more than minJump
+// apart to count as a jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the clock jumped past time t between steps i and i+1.
@@ -216,8 +216,10 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long gap alone does not prove a jump. Also require a step whose time is in the gap, but on the wrong side of t:
-	// an earlier step in (t, to), or a later step in (from, t).
+	// A long interval alone does not prove that the clock jumped. Also require a step that is out of order, which is
+	// one of:
+	//   - A step before step i, with a time in (t, to).
+	//   - A step after step i+1, with a time in (from, t).
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }

@@ -11,8 +11,8 @@ type Retention struct {
 	// Last is the number of recent backups to keep. Prune also keeps the data needed to restore to any point after the
 	// oldest of them.
 	Last int
-	// Within keeps every moment of a recent period restorable. The period has this length, and ends at the newest
-	// backup.
+	// Within is the length of the period in which every point in time must stay restorable. The period ends at the
+	// newest backup.
 	Within time.Duration
 	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup are not
 	// counted. Daily and Weekly do the same for days and weeks.
@@ -76,8 +76,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If l has segments newer than windowStart, keep the backup that they build on: l's last backup before
-		// windowStart. "backup follow" can add such segments to l even though windowStart belongs to another [Line].
+		// If l has segments (files of changes) newer than windowStart, keep the backup that they build on. That is l's
+		// last backup before windowStart. "backup follow" can add such segments to l even though windowStart belongs to
+		// another [Line].
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

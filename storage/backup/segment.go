@@ -41,7 +41,7 @@ func parseSegment(name string, size int64) (s Segment, ok bool) {
 	return s, err == nil && isLine(s.Line) && s.After <= s.To && s.object() == name
 }
 
-// lineLength is the number of hexadecimal digits in the name of a line.
+// lineLength is the number of hexadecimal digits that [LineName] returns.
 const lineLength = 12
 
 // LineName derives the name of a line from a seed. A line is one unbroken history of a cluster.
@@ -72,8 +72,10 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the newer of two Marks: that of backup m, and that of the line's last intact segment. The backup
-// wins a tie. m may be nil. If there is neither a segment nor a backup, Tip returns the zero Mark.
+// Tip returns the newest position that is stored in backup m or in an intact segment of the named line (one unbroken
+// history of a cluster). If both are at the same revision, it returns the backup's Mark.
+//
+// m may be nil. If there is neither a backup nor a segment, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark

@@ -40,7 +40,7 @@ type Check struct {
 	Plan *Plan
 	// next is the backup at which the plan ends, or nil.
 	next *Manifest
-	// hole is the gap in the recorded changes at which the plan ends, or nil.
+	// hole is the range of missing revisions that follows the plan's last revision, or nil.
 	hole *Hole
 }
 

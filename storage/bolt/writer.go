@@ -37,8 +37,7 @@ const (
 	// minBranch is the minimum number of elements in a branch page.
 	minBranch = 2
 
-	// maxWaste decides when a leaf is full enough to close: at most 1/maxWaste of its space may be unused. The last
-	// leaf of a tree is exempt.
+	// maxWaste limits the unused space in a leaf to 1/maxWaste of the leaf's size. The last leaf of a tree is exempt.
 	maxWaste = 16
 )
 

@@ -102,8 +102,10 @@ func (c *Cache) shrinkLocked(size int64) {
 	c.limitLocked(c.budget)
 }
 
-// Fit adjusts the cache's size to the miss rate, and reports whether blocks may have been freed. elapsed is the time
-// since the previous call. If elapsed is 0, Fit resets the size to minBytes.
+// Fit grows the cache if misses are frequent, and shrinks it if they have been rare for a while. It reports whether the
+// cache may have evicted blocks since the previous call.
+//
+// elapsed is the time since the previous call. If it is 0, Fit resets the cache's size to minBytes.
 func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	m := c.blocks.Metrics()
 	c.mu.Lock()

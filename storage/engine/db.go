@@ -118,7 +118,8 @@ func (d *DB) DeleteRange(lower, upper []byte, opts *WriteOptions) error {
 func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble.Ingest(ctx, paths) }
 
 // Excise atomically deletes the rows in [lower, upper). It also deletes the files that hold only such rows.
-// REQUIRES: lower and upper have no version.
+//
+// REQUIRES: lower and upper are keys without a version suffix (see [AppendPrefix]).
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
 	return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})
 }

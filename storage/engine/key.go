@@ -22,7 +22,7 @@ import (
 //
 // The layout is part of the file format, and should not be changed.
 
-// MaxSuffix is the maximum number of bytes that a version adds to a prefix, including the 0x00.
+// MaxSuffix is the maximum number of bytes that [AppendVersion] appends to a key, including the 0x00 terminator.
 const MaxSuffix = 14
 
 // AppendPrefix turns key into an engine key without a version, by appending the 0x00 terminator. The result sorts

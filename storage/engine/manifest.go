@@ -238,7 +238,7 @@ func (l *listing) backed(t tableField) bool {
 	return ok || !t.isPart
 }
 
-// encode returns the listing as one edit.
+// encode returns the listing as a single version edit, in the format of Pebble's MANIFEST file.
 func (l *listing) encode() []byte {
 	number := binary.AppendUvarint
 	out := number(nil, tagComparer)

@@ -95,9 +95,10 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] left some of the request's keys uncounted. That happens if a store
-// is applying a large write or a compaction ([mvcc.ErrUnsettled]). ctx and counts must be the argument and the result
-// of the same call of Count.
+// Unsettled reports whether [UncountedError.Count] skipped a count that the request needs. That happens while a store
+// is applying a large write or a compaction ([mvcc.ErrUnsettled]).
+//
+// REQUIRES: counts was returned by u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })

@@ -171,8 +171,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group can attach keys to a lease only after it has joined the lease (see Leases.Groups). Joining requires a
-		// [MultiGroup]. A joined lease is known to exist, so it needs no further check.
+		// A group other than core must join a lease before it attaches keys to the lease (see Leases.Groups). Joining
+		// requires a [MultiGroup]. A joined lease is known to exist, so it needs no further check.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -226,8 +226,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because an Evaluator revokes only leases that no group other than core has
-// joined (see mayRevoke).
+// revoked implements scope. It does nothing, because an Evaluator never revokes a lease that can have keys outside the
+// core group (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements scope.

@@ -2,8 +2,8 @@ package evaluate
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// headsBytes limits the size of each of the two generations of a heads cache. It is enough for about 100,000
-// typical Kubernetes keys.
+// headsBytes limits the size of each of the two generations in [heads], the cache of key metadata. It is enough for
+// about 100,000 typical Kubernetes keys.
 const headsBytes = 16 << 20
 
 // headOverhead is the approximate size of a cache entry without its key, in bytes.

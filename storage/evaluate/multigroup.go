@@ -16,8 +16,8 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// Until a batch is applied, the caller must keep the core group on hold, as well as every other group that the batch
-// touches. A group on hold has nothing in flight and evaluates no other requests.
+// The core group, and every other group that a batch touches, must be on hold: they must have nothing in flight and
+// evaluate no other requests. The caller must keep them on hold until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router

@@ -57,7 +57,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	return groups
 }
 
-// touches is Router.Touches for a key and a range end in etcd's form.
+// touches returns the groups that own keys in [key, end). The arguments have the same meaning as in etcd's requests.
 func touches(r Router, key, end []byte) mvcc.GroupSet {
 	if len(end) == 0 {
 		return mvcc.GroupSet(0).With(r.Of(key))

@@ -110,8 +110,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report the revision before r.main. Another group may
-		// have written that revision, but it is visible whenever r.main is.
+		// This op ran before the transaction's first change, so report the revision just before the transaction's own
+		// (r.main). That revision may belong to another group, but it is visible whenever r.main is.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {

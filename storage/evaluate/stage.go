@@ -52,7 +52,8 @@ type scope interface {
 	grow(bytes int)
 	// advanceRevision raises the revision to main, but changes no key.
 	advanceRevision(main int64)
-	// core returns the buffer for effects on leases, compaction and records.
+	// core returns the buffer for the core group's effects: the encoded changes to leases, to the compacted revision
+	// and to internal tables (see [Records]).
 	core() *mvcc.Effects
 	// revoked is called after the effect that revokes the lease has been encoded.
 	revoked(lease int64)
@@ -157,8 +158,10 @@ func (s *stage) step() {
 	}
 }
 
-// yield lets the evaluator's caller do urgent work, by calling Config.Meanwhile. A panic in that callback must not be
-// recovered. It leaves s.yielding set, so that request.evaluate can tell it from a panic in the request.
+// yield calls Config.Meanwhile, which lets the evaluator's caller do urgent work.
+//
+// If the callback panics, s.yielding stays set. That tells request.evaluate not to recover: it must recover only from a
+// panic in the request itself.
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. A sole voter may
-// apply entries on the loop instead (applyNow).
+// applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. If the group has
+// only one voter, its raft loop may apply entries directly instead; see [applier.applyNow].
 type applier struct {
 	g      *Group
 	flight inflightQueue
@@ -42,7 +42,8 @@ type task struct {
 	snapshot *Incoming
 }
 
-// appliedEntry is an entry that took effect.
+// appliedEntry identifies a log entry that the applier accepted. The applier skips an entry that is a duplicate, is out
+// of order, or belongs to an ended epoch.
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
@@ -201,9 +202,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only now that their effects are readable. A request that changes nothing may
-	// have seen these effects during evaluation. It is answered as soon as the entries leave a.flight, so removing them
-	// earlier would answer it too soon.
+	// Remove the entries from a.flight only after their effects are readable. A request that changes nothing is
+	// answered as soon as the entries ahead of it leave a.flight. Its answer may reflect their effects, so it must not
+	// be sent before other reads can see them.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -235,13 +236,16 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether an entry may need a batch of its own.
+// isLong reports whether an entry may be so large that it must be applied in a batch of its own. The last piece of a
+// split entry always counts as large.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds a raft entry to the batch. A sequencer numbers the entries of its epoch. Such an entry takes effect only if
-// it has the group's current epoch and the next number (docs/protocol.md, 2).
+// add adds a raft entry to the batch.
+//
+// The sequencer stamps each of its entries with its epoch and a sequence number. The entry takes effect only if the
+// epoch is the group's current one, and the number is the next in sequence (docs/protocol.md, 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, configured *bool) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {

@@ -57,7 +57,8 @@ const (
 	AddVoter ConfChange = iota
 	AddLearner
 	RemoveReplica
-	// UpdateMember changes only the row that describes the member in core.
+	// UpdateMember leaves the voters and learners unchanged. It only updates the member's description, which the core
+	// group stores.
 	UpdateMember
 )
 
@@ -217,9 +218,9 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The configuration r is stale if the log holds an unapplied configuration change, as it can on a joining member.
-	// The search below sees only written entries, so return false while writes are pending. The candidate will ask for
-	// the vote again.
+	// The configuration r is stale if the log holds an unapplied configuration change. This can happen on a joining
+	// member. The search below sees only written entries, so return false while writes are pending. The candidate will
+	// ask for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

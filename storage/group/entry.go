@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. worthSampling is the minimum length of its input: one
-	// 8-byte word for each sample.
+	// sampled is the number of bytes that looksRandom examines. Each comes from a different 8-byte word, so the input
+	// must be at least worthSampling bytes long.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

@@ -63,7 +63,8 @@ type Observer interface {
 	// Applied is called for each batch, in order, with the index of the batch's last entry. The batch is readable by
 	// then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before the rows of a snapshot become readable. The rows may lack versions below floor.
+	// Restoring is called before a received snapshot becomes readable. Versions below revision floor can be missing
+	// from the snapshot.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after a snapshot.
 	Restored(applied mvcc.Applied)
@@ -106,7 +107,8 @@ type Config struct {
 	Log     *Log
 	Writer  *LogWriter
 	Store   *mvcc.Store
-	// Line hands out revisions and tracks the closed revision.
+	// Line hands out revisions. It also tracks the closed revision, up to which this member has applied the changes of
+	// all groups.
 	Line *revline.Line
 	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.Meanwhile.
 	Evaluation evaluate.Config
@@ -161,7 +163,8 @@ type Group struct {
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// lent holds the entries for which raft has placeholders (placeholder.go).
+	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
+	// placeholder.go.
 	lent [][]byte
 	// lentTerm is the term of the entries in Group.lent.
 	lentTerm uint64
@@ -183,8 +186,8 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length of the queue after dropAbandoned last scanned it. dropAbandoned scans again when the queue has
-	// doubled. Each tick resets kept to 0, so that a queue that cannot double is scanned too.
+	// kept is the length of the queue after dropAbandoned last scanned it. The next scan happens when the queue has
+	// doubled. A queue that is more than half full cannot double, so each tick resets kept to 0.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -383,8 +386,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it waits for the queue to double, and a
-	// queue that is more than half full cannot double.
+	// Let dropAbandoned scan the queue again. It normally scans only when the queue has grown to twice g.kept, and a
+	// queue that is more than half full never grows that much.
 	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
@@ -442,8 +445,9 @@ func (g *Group) step(m *raftpb.Message) {
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// This replica was removed, but the only remaining voter still needs its vote. Make the candidate's log look
-		// newer than ours, so that raft does not refuse it as outdated. Raft still grants only one vote per term.
+		// This replica was removed, but the only remaining voter still needs its vote. Raft refuses a candidate whose
+		// log is behind, so rewrite the request to claim a newer log than this replica's. Raft still grants only one
+		// vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {

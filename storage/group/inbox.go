@@ -28,7 +28,7 @@ func (l *inputs) reset() {
 	l.steps, l.applied = l.steps[:0], l.applied[:0]
 }
 
-// appliedNote describes an applied batch to the loop.
+// appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
@@ -37,12 +37,13 @@ type appliedNote struct {
 	epoch uint64
 	// own is the number of local entries in the batch.
 	own int
-	// evaluated is the number of local entries that the group's evaluator has produced. A large entry may be split into
-	// several raft entries (see pieces.go). It counts once, in the batch that applies its last piece.
+	// evaluated counts the batch's local entries that came from the group's evaluator. If a large entry was split into
+	// several raft entries (see pieces.go), only its last piece counts.
 	evaluated int
-	// calls holds the callbacks of the entries that this member had in flight.
+	// calls holds the callbacks of the batch's local entries. The loop runs them if the epoch is still current.
 	calls []appliedCall
-	// fence is the epoch of the batch's last fence, or 0.
+	// fence is the epoch of the last fence entry in the batch, or 0 if there is none. A fence makes the group drop any
+	// further entries of earlier epochs.
 	fence uint64
 	// completed is the ID of the last multi-group change that the group completed before the batch's last fence.
 	completed uint64

@@ -75,8 +75,8 @@ func (f *inflightQueue) rewind() {
 	f.fed, f.fedBytes = 0, 0
 }
 
-// wait makes ps wait for the newest entry in flight: they are answered once that entry is applied. It returns false if
-// no entry is in flight.
+// wait attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
+// returns false if no entry is in flight.
 func (f *inflightQueue) wait(ps []*Proposal) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

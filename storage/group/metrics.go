@@ -13,7 +13,8 @@ type counts struct {
 	evaluated atomic.Int64
 	// committed counts the requests whose entries were applied.
 	committed atomic.Int64
-	// lost counts the requests whose outcome is unknown because the epoch ended.
+	// lost counts the requests that were in flight when this member's epoch as sequencer ended. Their outcome is
+	// unknown.
 	lost atomic.Int64
 	// refused counts the entries that raft dropped.
 	refused atomic.Int64

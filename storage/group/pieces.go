@@ -25,8 +25,9 @@ const (
 	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
 	// in memory until the request is applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes replaces maxChangeBytes while the cluster's format level (see [Formats]) is too old for pieces.
-	// Every entry is then sent whole, so it must fit in one message between members.
+	// maxWholeBytes is the limit on one request's changes while the cluster's format level (see [Formats]) does not
+	// allow entries to be split. It is lower than maxChangeBytes because an unsplit entry must fit in one message
+	// between members.
 	maxWholeBytes = 48 << 20
 )
 

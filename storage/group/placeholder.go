@@ -11,7 +11,8 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size of an entry that is proposed as a placeholder. Such an entry is called "lent".
+	// worthLending is the minimum size of a "lent" entry. Raft gets a short placeholder for such an entry, and the data
+	// stays in Group.lent.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. An index into Group.lent follows it. No real entry begins with
 	// this byte.
@@ -23,8 +24,9 @@ const (
 func (g *Group) proposeToRaft(data []byte) error {
 	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
 	//
-	// Also limit the total size of the lent entries in one Ready. Raft's limit on message size counts only the short
-	// placeholders. Raft could pack them all into one message, which would be too large once the data is put back.
+	// Also limit the total size of the data behind the placeholders in one Ready. Raft counts only the short
+	// placeholders toward its message size limit, so it could put all of them in one message. That message would be too
+	// large once the real data replaces them.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -44,10 +46,11 @@ func isPlaceholder(e *raftpb.Entry) bool {
 	return len(d) == lentBytes && d[0] == lentFormat
 }
 
-// resolvePlaceholders replaces the placeholders in a Ready with the real data. It must be called for every Ready.
+// resolvePlaceholders puts the real data back into the entries of rd that [Group.proposeToRaft] proposed as short
+// placeholders. It must be called for every Ready.
 //
-// A Ready contains no placeholders from other members, because this member rejects any incoming message that
-// has one (message_check.go).
+// No placeholder in rd comes from another member, because incoming messages that contain one are rejected (see
+// message_check.go).
 func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return

@@ -13,7 +13,7 @@ import (
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
-	// fenced is set once the group has applied the epoch's fence.
+	// fenced is set once the group has applied the fence, the log entry that starts the epoch.
 	fenced bool
 	// begun is set once the group may evaluate requests.
 	begun bool
@@ -21,7 +21,7 @@ type seqState struct {
 	number uint64
 	// hold is the callback that was passed to Hold. The loop calls it as soon as nothing is in flight.
 	hold func()
-	// held is set once a Hold has taken effect, that is, when the loop calls Hold's callback. Release clears it.
+	// held is set while [Group.Hold] has paused evaluation: from the call of Hold's callback until Release.
 	held bool
 	// queueFirst is set by Release. While it is set, queued requests run before the next Hold takes effect, so
 	// that a series of holds cannot starve them.
@@ -88,7 +88,10 @@ func (g *Group) failQueue(err error) {
 	g.queue = g.queue[:0]
 }
 
-// Hold pauses evaluation and calls fn on the loop once nothing is in flight. REQUIRES: the group is not held.
+// Hold pauses the evaluation of requests until [Group.Release]. It calls fn on the group's loop goroutine once no
+// entries are in flight.
+//
+// REQUIRES: the group is not already held.
 func (g *Group) Hold(epoch uint64, fn func()) {
 	g.post(func() {
 		if g.seq.epoch == epoch {
@@ -116,11 +119,14 @@ func (g *Group) Release(epoch uint64) {
 // Submit proposes an entry whose effects the caller has already computed. Once the entry is applied, the group's loop
 // calls onApplied with its index. onApplied is not called if the epoch ends first.
 //
-// id and otherEffects are for changes that span several groups. The core group first logs the whole change as a
-// KindDecision entry, with the other groups' effects in otherEffects. Each of those groups then logs its own part as a
-// KindCompletion entry, with the decision's ID in id.
+// id and otherEffects are for a change that spans several groups. Such a change is logged in two steps:
 //
-// REQUIRES: Hold has taken effect, or the epoch's fence is applied and Begin has not been called yet.
+//   - The core group logs the whole change as a [KindDecision] entry. otherEffects holds the effects
+//     on the other groups.
+//   - Each of the other groups logs its own part as a [KindCompletion] entry. id is the decision's ID.
+//
+// REQUIRES: the group is not evaluating requests. Either [Group.Hold] has taken effect, or the epoch's first entry (see
+// [Group.Fence]) is applied and [Group.Begin] has not been called yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -132,8 +138,9 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex proposes an empty entry, so that the members store a recent commit index. Each member stores a
-// commit index when it appends the entry. That index is at least this replica's applied index at the time of the call.
+// SpreadCommitIndex makes the members store a recent commit index. It proposes an empty entry, because a member stores
+// its commit index when it appends an entry. The stored index is at least this replica's applied index at the time of
+// the call.
 //
 // The group's loop calls onApplied once the entry is applied, unless the sequencer's epoch ends first.
 // SpreadCommitIndex does nothing before [Group.Begin] is called.
@@ -146,9 +153,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if this entry's term differs from appliedTerm. Members learn the commit index from the leader's
-			// message that carries this entry. But a new leader's commit index can be stale until it commits an entry
-			// of its own term.
+			// Try again if the leader may have sent a stale commit index with this entry. A new leader's commit index
+			// can be stale until it commits an entry of its own term. If term equals appliedTerm, the leader had
+			// already committed such an entry.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -179,8 +186,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending passes to raft, in order, the entries in flight that have not been proposed yet. It may stop at a
-// piece of a long entry (pieces.go), to keep the proposed but unapplied data within maxFedBytes.
+// proposePending proposes, in order, the entries in flight that raft has not been given yet. It may stop at a piece of
+// a split entry (see pieces.go), to keep the proposed but unapplied data within maxFedBytes.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -222,8 +229,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the entries in flight while this replica forwards them to the raft leader. On the leader,
-	// canEvaluate instead waits for the previous log append to finish.
+	// maxForwarded limits the entries in flight when this replica is not the raft leader, and so must forward them. The
+	// leader does not use this limit: it waits for its previous log append to finish (see canEvaluate).
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -282,8 +289,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the minimum size of a large request. evaluateEntry does not preallocate room for an entry that
-// consists of one large request.
+// largeRequest is the minimum size of a large request. evaluateEntry does not preallocate the full buffer for an entry
+// that holds a single large request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -375,9 +382,10 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member still leads the core group. Otherwise a newer sequencer may have acknowledged writes,
-	// and the answers would miss them. Waiting for an entry in flight to commit is not enough, because it can commit
-	// after those writes.
+	// Confirm that this member still leads the core group. If another member has become the sequencer, the answers
+	// could miss writes that it has acknowledged.
+	//
+	// The commit of an entry in flight would not rule that out, because the entry can commit even after those writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Rows holds the received rows of a snapshot, which are not in the state yet.
+// Rows holds the rows of a received snapshot until they replace the group's state.
 type Rows interface {
 	// Floor returns the revision up to which compaction may have deleted old versions from the rows.
 	Floor() int64
@@ -89,8 +89,8 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the group's state with a snapshot's rows. It then asks the group's loop to restart the raft log at
 // the snapshot's index. A crash between the two steps leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// The snapshot may lack compacted versions below the revision that Rows.Floor returns. So the observer must start
-	// to refuse reads below that revision before the snapshot's rows become visible.
+	// Tell the observer to refuse reads below revision Rows.Floor(), because the snapshot may lack the versions that
+	// they need. This must happen before Commit makes the snapshot's rows visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()

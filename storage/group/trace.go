@@ -9,7 +9,8 @@ func mark(ps []*Proposal, s tracing.Step) {
 	}
 }
 
-// noteTraced marks the traced requests as proposed, and keeps their traces for Group.logged.
+// noteTraced marks the trace of each traced request as proposed. It saves the traces in g.unlogged, so that
+// [Group.logged] can mark them again once their entries are durable.
 func (g *Group) noteTraced(ps []*Proposal) {
 	for _, p := range ps {
 		if p.trace != nil {

@@ -21,11 +21,12 @@ import (
 // size limit.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
-// cutTarget returns the size to which a [cut] shrinks history that has outgrown limit. A cut is expensive, because it
-// rewrites the remaining versions of its time slot. The target is therefore well below limit, so that cuts are rare.
+// cutTarget returns the size to shrink the history to when it exceeds limit. The target is well below limit, so that a
+// [cut] (the partial deletion of a time slot) is rarely needed. Cuts are expensive, because they rewrite the slot's
+// remaining versions.
 func cutTarget(limit int64) int64 { return limit - limit/4 }
 
-// cut describes the partial deletion of a slot.
+// cut describes the deletion of some of the versions in a [slot], a ten-minute period of the history.
 type cut struct {
 	slot slot
 	// class selects the versions to delete. It is -1 for all classes.
@@ -50,8 +51,8 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions in the time [slot] that c names, and reports whether it did. It can return false
-// without an error, for example if there is too little disk space to rewrite the remaining versions.
+// cut deletes the oldest versions in c.slot, a ten-minute period of the history. It reports whether it deleted them. It
+// can return false without an error, for example if there is too little disk space to rewrite the remaining versions.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -188,7 +189,7 @@ func (r *replacedRow) sameUserKey(other *replacedRow) bool {
 // rowsPerRead is how many rows are read at once.
 const rowsPerRead = 1 << 12
 
-// forEachRow calls fn for each version in a key range, which must lie within one slot.
+// forEachRow calls fn for each version in a key range. The range must lie within one time [slot].
 func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
@@ -200,8 +201,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside a.do. If a.do fails, its callback can keep running, and findReplacing must not
-		// read the member's state after forEachRow has returned.
+		// findReplacing reads the member's state, so it must finish before forEachRow returns. Call it outside a.do,
+		// because the callback of a.do can keep running after a.do has failed.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -324,7 +325,8 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 // histogram has more than maxBuckets buckets, the bucket width doubles.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total counts the bytes of all versions, including those that are in no bucket.
+	// total is the size of all versions. It includes versions that the histogram omits because the revision that
+	// replaced them is unknown.
 	total int64
 	// maxRev is the greatest revision that has been added to the histogram.
 	maxRev int64

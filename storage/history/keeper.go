@@ -33,7 +33,7 @@ type keeper struct {
 	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
 	// before this revision may have been deleted without being copied to the history.
 	lastMissing int64
-	// slot is the slot of the current batch.
+	// slot is the time period (see [slotSpan]) of the current batch.
 	slot slot
 	// minNextSlot is the lowest slot that a later batch may use.
 	minNextSlot slot
@@ -52,7 +52,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// An earlier scrub may already have deleted some versions of this round, possibly while the history was off.
+		// An earlier scrub may have deleted the versions that were replaced up to revision k.store.Scrubbed(). The
+		// history can lack them, for example if it was turned off at the time.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
@@ -81,9 +82,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no recorded revision times, because it has had no write since the recording began. This can
-			// happen after a restore. Put its versions into the current slot. They may belong to an earlier slot, but
-			// ReadSince still finds them, because it also reads all later slots.
+			// Use the current slot, because the group has no recorded revision times. This happens if the group has had
+			// no write since the recording began, for example after a restore. The versions may belong to an earlier
+			// slot. ReadSince still finds them, because it also reads all later slots.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}

@@ -70,7 +70,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	other := c.byName[Other] // class 0, unless Other has its own limits
+	other := c.byName[Other] // class 0 (the common limits), unless Other has its own limits
 	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
 		if name != Other {
@@ -105,8 +105,10 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the class of a key. *hint is the index in c.pieces that the previous call found, and classOf
-// updates it. If key lies in the same piece as the previous key, no search is needed.
+// classOf returns the index of the [class] whose limits apply to key.
+//
+// *hint caches an index into c.pieces, the sorted key ranges, between calls. It saves the search when consecutive keys
+// lie in the same range.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
 		*hint = c.pieceOf(key)
@@ -139,7 +141,7 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 	return string(span.Key) < prefixEnd(start) && (span.End == nil || string(span.End) > start)
 }
 
-// inSpan returns the classes of the keys in a span.
+// inSpan returns the index in c.all of each [class] that covers part of the span.
 func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
 	for i := c.pieceOf(span.Key); i < len(c.pieces); i++ {

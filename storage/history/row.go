@@ -19,7 +19,7 @@ const (
 	tableVersions  = 'v'
 )
 
-// slotSpan is the duration of a slot. Part of the file format.
+// slotSpan is the length of a [slot], the period of time by which rows are grouped. It is part of the file format.
 const slotSpan = 10 * time.Minute
 
 // slot identifies a period of length slotSpan. Slots are numbered from the Unix epoch.

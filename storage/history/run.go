@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// run is a set of tables that are ingested together.
+// run is a set of sstables that are ingested together.
 type run struct {
 	paths []string
 	slots []slot // the slots of the versions, in order

@@ -78,20 +78,20 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds intervals of revisions for each group. If a version was replaced at a revision in one of these
-	// intervals, the history keeps that version (coverage.go).
+	// covered lists, for each group, the revision intervals for which the history is complete: every version that was
+	// replaced during such an interval is still available (see coverage.go).
 	covered intervals
-	// forgotten maps each current or former class to a time. The class's versions from before that time may
-	// be missing (trim.go).
+	// forgotten maps the name of each current or former [class] of keys to a time. The class's versions from before
+	// that time may be missing (see trim.go).
 	forgotten map[string]time.Time
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
 
 	// Versions and Bytes count the versions and bytes added since Open.
 	Versions, Bytes atomic.Int64
-	// Lost counts the scrubs whose versions could not be kept.
+	// Lost counts the failures to save compacted versions to the history. The versions are then lost.
 	Lost atomic.Int64
-	// Slots counts the deletions of slots, whether whole or partial.
+	// Slots counts the deletions of time slots (see [slot]). Deleting only part of a slot also counts.
 	Slots atomic.Int64
 	// tables is a counter that numbers the table files as they are written.
 	tables atomic.Int64
@@ -175,7 +175,7 @@ func (a *Store) Err() error { return a.fuse.Err() }
 // do calls fn, which uses the database. NB: fn may still run after do has returned an error.
 func (a *Store) do(fn func() error) error { return a.fuse.Do(fn) }
 
-// trimInterval is how often Run looks for slots that have expired.
+// trimInterval is how often Run looks for expired versions to delete.
 const trimInterval = time.Minute
 
 // Run deletes expired versions until ctx is done.

@@ -223,7 +223,7 @@ func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Adjacent expired pieces are deleted as one span.
+		// Delete each run of adjacent expired key ranges (see [piece]) as one span.
 		for from := 0; from < len(a.classes.pieces); from++ {
 			to := from
 			for to < len(a.classes.pieces) && s < firstKept[a.classes.pieces[to].class] {
@@ -300,8 +300,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	return nil
 }
 
-// forgetUsage deletes usage rows, which record the size of each resource's history, from time slot s. It deletes a row
-// if match accepts the resource's class and the row's revision is at most rev.
+// forgetUsage deletes usage rows from time slot s. A usage row records the size of one resource's history. A row is
+// deleted if its revision is at most rev and match returns true for the resource's [class].
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

@@ -8,18 +8,17 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL.
+// Renew gives a lease its full TTL again, and returns that TTL. Before the caller acknowledges the renewal, it must:
 //
-// If reset is true, the caller must apply a checkpoint of 0 for this lease before it acknowledges the renewal.
-// Otherwise the next primary would use an earlier checkpoint with less time.
+//   - apply a checkpoint of 0 for the lease if reset is true. This clears the stored remaining time,
+//     which the next primary would otherwise use instead of the full TTL.
+//   - confirm that this member still leads the core group, so that no other member can have run
+//     Promote before the renewal. Applying the checkpoint confirms this. So does a round of
+//     heartbeats that begins after Renew returns.
 //
-// The caller must also confirm that this member still leads the core group, and thus that no other member ran Promote
-// before the renewal. To confirm this, it can either apply the checkpoint of 0, or complete a round of heartbeats that
-// begins after Renew returns.
-//
-// A lease whose time is up still has its keys, so it can be renewed until a call of Expired has returned the lease.
-// After that, Renew waits until the revocation is applied, and then returns ErrNotFound. If this member is demoted
-// during the wait, Renew returns ErrNotPrimary, because the lease may live on at the next primary.
+// An overdue lease still has its keys, and can be renewed until [Lessor.Expired] returns it. After that, Renew waits
+// until the revocation is applied, and returns ErrNotFound. If this member is demoted during the wait, Renew returns
+// ErrNotPrimary, because the lease may survive on the next primary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -50,9 +49,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// Wait for the checkpoint that is in flight. It holds the lease's remaining time from before this renewal.
-		// After Renew returns, the caller may write a checkpoint of 0 to clear the stored remaining time. The old
-		// checkpoint must not overwrite that one.
+		// Wait for the checkpoint in flight, which stores the lease's remaining time from before this renewal. The
+		// caller of Renew clears that stored time by writing a checkpoint of 0. Without the wait, the old checkpoint
+		// could be applied last and bring the old time back.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -162,8 +161,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed, so skip the checkpoint. Even without one, a new primary would not give the
-			// lease more time than it has left now.
+			// The lease has been renewed, and needs no checkpoint yet. Even without one, a new primary would not give
+			// the lease more time than it has left now.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -40,14 +40,17 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm starts the guard. REQUIRES: forceNewCluster has run.
+// arm makes this member drop raft messages if it looks new (see [amnesiaGuard.looksNew]), until enough peers confirm
+// that it has never served.
+//
+// REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog waits until looksNew returns false. For a founding member, that is when it has stored a term or an entry
-// in its raft log.
+// awaitUsedLog blocks while [amnesiaGuard.looksNew] is true. An initial member of a multi-member cluster thus waits
+// until its raft log holds a term or an entry.
 //
-// The member must not publish its client URLs earlier, because publishing tells the cluster that the member has served.
-// If its log were still unused after a power failure, the member would seem to have lost its data.
+// The member must not publish its client URLs before then. Publishing tells the cluster that the member has served. If
+// a power failure then left its log empty, the member would seem to have lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)

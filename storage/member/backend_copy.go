@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// If the state is smaller than 1/smallShare of the block cache, withCopy uses the state directly. Making a copy
-	// would take longer than the scan.
+	// smallShare defines a small state: one below 1/smallShare of the block cache's size. withCopy does not copy a
+	// small state, because the copy would take longer than the scan.
 	smallShare = 16
 )
 

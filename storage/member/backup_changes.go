@@ -25,15 +25,15 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is a revision and its timestamp in Unix milliseconds. The revision is the newest one that has a timestamp
-	// and is at or below backup.Mark.Revision.
+	// Moment is a revision and its timestamp in Unix milliseconds. It is the newest timestamped revision at or below
+	// backup.Mark.Revision.
 	//
-	// Moment tells apart two histories that have the same Cluster and Origin, even after a compaction. Such histories
+	// Moment distinguishes two histories that have the same Cluster and Origin, even after a compaction. Such histories
 	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters when the [backup.Mark] was made. If most of them have since been removed,
-	// checkMark returns ErrDiverged. The cluster may have been restarted with --force-new-cluster, which can lose
-	// changes from before the mark in any raft group.
+	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if most of them
+	// have since been removed, because that suggests a restart with --force-new-cluster. Such a restart can lose
+	// changes older than the mark, in any raft group.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases says where the next change set starts reading lease changes in the member's [leaseJournal]. It does not
 	// identify the cluster's history, so checkMark ignores it.
@@ -124,7 +124,8 @@ func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta
 	return d, bk.backend.maxCompacted(), nil
 }
 
-// CheckMark returns ErrDiverged unless the cluster's history contains the mark.
+// CheckMark checks that mark names a revision of this cluster's current history. It returns ErrDiverged if not, as can
+// happen after the cluster is restored from a backup. See [backup.Mark].
 func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	head, err := m.ReadIndex(ctx)
 	if err != nil {

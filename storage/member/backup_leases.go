@@ -12,9 +12,9 @@ import (
 // maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// leaseJournal keeps recent lease grants, checkpoints and revocations in memory. Leases have no revisions, so without
-// the journal every change set would have to list all leases. Recording starts with the first call to the cursor
-// method.
+// leaseJournal keeps recent lease grants, checkpoints and revocations in memory, for backups. Leases have no revisions,
+// so without the journal every backup of recent changes would have to list all leases. Recording starts with the first
+// call to [leaseJournal.cursor].
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.

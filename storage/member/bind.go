@@ -30,7 +30,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
 				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
 		}
-		// As in etcd, later starts ignore the bootstrap flags. Only the routes must match.
+		// As in etcd, later starts ignore the bootstrap flags. Only the routes (the mapping of keys to groups) must
+		// match the data directory.
 		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
 		if err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
@@ -78,13 +79,16 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a member looks for an existing cluster when it first starts. As in etcd, the
-// timeout is short because it often expires: members that are still starting accept connections, but cannot
-// answer yet.
+// checkNewTimeout is how long a member looks for an existing cluster when it first starts. The member often waits for
+// the whole timeout, because other members that are still starting accept connections but cannot answer yet. So the
+// timeout is short, as in etcd.
 const checkNewTimeout = time.Second
 
-// checkNew looks for a running cluster when a founding member first starts. It fails if that cluster has different
-// routes, or if this member has already served in it.
+// checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first
+// starts.
+//
+// It fails if the running cluster maps resources to raft groups differently, or if this member has already served in
+// that cluster. It also fails if this member should join that cluster instead (see checkNotMeantToJoin).
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -103,7 +107,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// If the cluster ID matches but this member is not listed, the member has been removed.
+	// The flags do not describe the running cluster if its ID differs, or if it has removed this member and so no
+	// longer lists it. In both cases, check whether this member should join that cluster instead.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {

@@ -32,7 +32,8 @@ type compactions struct {
 	pending keyspace.PendingCompactions
 }
 
-// decide records a compaction that core has applied. It is idempotent.
+// decide queues a compaction at rev after the core group has applied it. The compaction takes effect later, in
+// [compactions.advance]. decide is idempotent.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -41,7 +42,8 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// advance makes a compaction effective once every revision up to it is published.
+// advance puts a pending compaction into effect. It does so only once every revision up to the compaction revision has
+// been published to watchers.
 func (c *compactions) advance() {
 	// Wait until the revisions are published to watchers, not just applied. Publishing a bulk delete reads its events
 	// from the store, so a compaction must not free the deleted versions before then.
@@ -101,8 +103,8 @@ func (c *compactions) wakeScrubber() {
 	}
 }
 
-// lastEffective returns the revision of the last compaction that has been passed to the groups' stores. Core may
-// already have decided a later one (see compactions.advance).
+// lastEffective returns the revision of the last compaction that has taken effect in this member's stores. The core
+// group may have applied a later compaction that has not taken effect yet (see compactions.advance).
 func (c *compactions) lastEffective() (rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

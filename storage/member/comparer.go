@@ -134,7 +134,7 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // Hash locally first; a starting member may connect meanwhile.
+				<-hashing.Done() // The member may connect while the local hash is computed.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}

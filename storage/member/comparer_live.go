@@ -34,8 +34,8 @@ type recheck struct {
 	limit time.Duration
 }
 
-// note records why an answer could not be compared. If a compaction is the reason, note adds the answering member to
-// r.otherCompaction or r.compactedPast. Otherwise it does nothing.
+// note records why an answer could not be compared. If the reason is a compaction, it adds the answering member to
+// r.otherCompaction or r.compactedPast. It ignores other failures.
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:

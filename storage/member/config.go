@@ -100,8 +100,8 @@ type Config struct {
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted is called when another member calls RequestProgress, with the same arguments. It must not block
-	// or retain the key. May be nil.
+	// ProgressWanted receives the key and revision that another member has passed to [Member.RequestProgress]. It must
+	// not block or retain the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns the answer to another member's AskReport. May be nil.
 	Report func(context.Context) []byte

@@ -334,11 +334,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// hasRows reports whether log/ holds the database that stores the raft logs until they move to raft/. While it
-		// does, a missing raft/ is not an error.
+		// hasRows is true if log/ still holds the raft log database of the older formats. Newer formats keep the logs
+		// in raft/, but a missing raft/ is not an error while that database exists.
 		//
-		// An empty log/ counts as that database only if state/ is empty too, as it is before a joining member's first
-		// start. If state/ has data, an empty log/ is just a mount point.
+		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, as it is
+		// before a joining member's first start.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -356,8 +356,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// checkLinks returns an error if the directory of the state or of the raft logs is a broken symbolic link. A start would
-// otherwise take the logs for missing, and replace the link.
+// checkLinks returns an error if the state directory or the raft log directory is a broken symbolic link. Without this
+// check, a starting member would treat the logs as missing and replace the link.
 func (d *DataDir) checkLinks() error {
 	names, err := d.list("")
 	for _, name := range names {

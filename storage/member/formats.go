@@ -51,8 +51,8 @@ type formats struct {
 	bindMu sync.Mutex
 }
 
-// Formats returns the format level that every member can read, according to this member's state. The cluster's
-// level may already be newer, but is never older.
+// Formats returns the cluster's format level, as last applied by this member. Every member can read the formats of that
+// level. The cluster may already have moved to a newer level, but never to an older one.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }

@@ -136,7 +136,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	if len(done) > 0 {
 		wp.backend.line.ObserveRevision(newest)
 		wp.pending.add(done)
-		wp.releaseAnswers() // This member may already have reached the answers' revisions.
+		wp.releaseAnswers() // This member may have applied these writes already.
 		if wp.stopCtx.Err() != nil {
 			wp.failAnswers() // An earlier failAnswers may have missed the answers just added.
 		}

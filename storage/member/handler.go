@@ -41,8 +41,9 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// Before this member serves, it must catch up to the closed revision in the first [revline.Promise] from the
-	// leader. Only the leader's promise counts, because a former sequencer may deliver an old one when it reconnects.
+	// Record the revision that this member must reach before it serves. It comes from the first [revline.Promise] that
+	// the leader sends. Promises from other members do not count, because a former sequencer may deliver an old one
+	// when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}

@@ -42,7 +42,8 @@ func (ho *handover) beforeStop() {
 	}
 }
 
-// resignSequencer pauses the sequencer permanently, and transfers core's leadership to a successor.
+// resignSequencer pauses this member's sequencer permanently. It then transfers the leadership of the core group, and
+// with it the sequencer's role, to another member.
 func (ho *handover) resignSequencer(ctx context.Context) {
 	to := ho.successor(ctx)
 	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
@@ -87,7 +88,8 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	defer cancelPause()
 	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), limit, group.ErrTimeout)
 	defer cancelTransfer()
-	// Writes in flight at the end of an epoch have an unknown outcome. So let them finish first.
+	// Let the writes in flight finish first. The transfer ends this sequencer's epoch, which would leave their outcome
+	// unknown.
 	if resume, err := ho.seq.local.Pause(pauseCtx); err == nil {
 		defer resume() // If the epoch has ended, resume does nothing.
 	}

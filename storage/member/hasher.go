@@ -79,7 +79,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 			return hash, compacted, err
 		}
 		// A compaction at rev took effect during this attempt, so hashCopy returned the checksum from after the
-		// compaction. Retry, to get the earlier checksum from scrubber.tail.
+		// compaction. Retry, to compute the checksum from before the compaction with scrubber.tail.
 	}
 }
 

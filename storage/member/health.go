@@ -21,7 +21,8 @@ const (
 	stallTimeouts = 3
 )
 
-// health detects stalls of the groups and of the closed revision.
+// health detects when a raft group stops committing or applying entries. It also detects when the closed revision (see
+// [revline.Line.Closed]) stops advancing.
 type health struct {
 	*env
 	backend *backend

@@ -114,8 +114,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision with a timestamp after at.Time. All groups share one order of revisions, so
-		// revisionAt must return a lower revision than that one.
+		// Find the group's first revision whose timestamp is after at.Time. The result must be below that revision,
+		// because all groups share one sequence of revisions.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -137,8 +137,10 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime raises h.Since, which marks the history as incomplete, if this member's timestamps do not reach back
-// to the requested time t. revisionAt resolves such a time to the last revision before the oldest timestamp. That
+// noteUnknownTime marks the history as incomplete if the requested time t is older than this member's oldest timestamp.
+// It does so by raising h.Since.
+//
+// The mark is needed because revisionAt resolves such a time to the last revision before the oldest timestamp. That
 // revision may have been written long after t.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
@@ -151,9 +153,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// m is the group's oldest timestamp, and is later than t. Mark h as incomplete in either case:
-		//   - Timestamps were not recorded before m: revision h.From has none, and m belongs to the next revision.
-		//   - m is past its retention, so earlier timestamps may have been deleted.
+		// The group's oldest timestamp, m, is later than t. Raise h.Since to m's revision if either of these is true:
+		//   - Recording began with m: revision h.From has no timestamp, and m belongs to the next revision.
+		//   - m is older than the retention period, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -196,7 +198,7 @@ type extent struct {
 	droppedSlots int64
 }
 
-// extentOf returns the extent of the given history. The history may be nil.
+// extentOf returns how far back this member's history reaches. The history store, a, may be nil.
 func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.droppedSlots = a.Slots.Load()
@@ -210,8 +212,10 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision from which this member has every change of group g, in either the MVCC store or the
-// history store. It also returns the time of that revision, if known. afterGap is true if the history also holds older
-// versions, which a gap separates from rev. The history store, a, may be nil.
+// history store. The history store, a, may be nil.
+//
+// The result at is the time of rev, or zero if unknown. afterGap reports whether the history store also holds older
+// versions, with a gap between them and rev.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -224,13 +228,13 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 	return rev, at, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if versions that a read needed were dropped during the read. h is the
-// header of the read's response, and says which versions were available. oldExtent is the history's [extent] before the
-// read began.
+// checkNotDropped returns ErrVersionsDropped if versions that a read needed were dropped during the read. Call it after
+// the read. h is the read's response header, which says which versions were available. oldExtent is how far back the
+// history reached before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
-		return ErrVersionsDropped // A compaction beyond h.From took effect during the read.
+		return ErrVersionsDropped // The store was compacted past h.From during the read.
 	}
 	if h.From == 0 || kh.extentOf(a) == oldExtent {
 		return nil
@@ -286,9 +290,10 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Move h.Since forward if the history's age or size limit has deleted newer versions. Compare the revisions as well
-	// as the times, because the times are approximate. Many revisions share one timestamp, and h.SinceTime may be later
-	// than the actual write of revision h.Since.
+	// The history's age or size limit may have deleted versions newer than h.Since. If so, move h.Since forward.
+	//
+	// Comparing the times alone is not enough, because they are approximate: many revisions share one timestamp, and
+	// h.SinceTime may be later than the actual write of revision h.Since.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

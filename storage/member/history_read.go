@@ -98,9 +98,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay the begin callback until the first page of versions (see [window]) has been read.
-	// h.Since, the revision from which the history is complete, can then account for versions that were dropped during
-	// the read.
+	// For a single key, call begin only after reading the first page of versions (see [window]). The history may drop
+	// versions during that read. h.Since, the revision from which the history is complete, then accounts for them.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -198,7 +197,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry on ErrNoTombstones: a snapshot with an unfinished bulk delete has arrived meanwhile.
+			// Retry on ErrNoTombstones. It means that a raft snapshot arrived after finishDeletes, and contains a bulk
+			// delete whose tombstones are not all written yet.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -304,10 +304,12 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v predates a gap in the history, so its key may have been deleted during the gap. If v was still
-				// current at w.head.From, it was replaced after the gap, so its successor is stored. Look up the key's
-				// first version after w.head.From. Drop v if there is none, or if that version shows that the key was
-				// created again.
+				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
+				// out, look up the key's first version after w.head.From. Drop v if there is none, or if that version
+				// shows that the key was deleted and created again.
+				//
+				// If v was still current at w.head.From, the lookup finds its successor: v was then replaced after the
+				// gap, where the history is complete.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -326,7 +328,7 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	return nil
 }
 
-// versionsOf adds the versions in a group's state to a window.
+// versionsOf reads the versions of the keys in span from r's store, and adds them to the result page w.
 func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span, w *window) error {
 	for {
 		err := r.store.Versions(ctx, span, w.head.To, w.wants, w.add)

@@ -47,8 +47,8 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version is in the window. If key sorts after the window's end, the error is
-// history.ErrNextSlot, because no later key can be in the window either.
+// has reports whether a version belongs in the window. It returns [history.ErrNextSlot] if key sorts after the window's
+// end, because no later key can belong either. That error makes the reader skip the rest of the current time slot.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -90,7 +90,7 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key's next version may begin the next window.
+	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key may have a newer version in the next window.
 }
 
 // add adds v if it is inside the window. If v's key is past the end of the window, add returns

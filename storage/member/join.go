@@ -66,8 +66,9 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// awaitReplay waits until the member list reflects the committed entries in core's log. Right after a crash,
-// the list may be so stale that hasServed is false for every member.
+// awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
+// member list. Right after a crash, the list can be so stale that no member seems to have ever served clients (see
+// [hasServed]).
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -198,8 +199,8 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst returns the first answer from any of urls. It prefers an answer that lists one of selfURLs, the caller's
-// peer URLs.
+// askFirst asks all urls at once, and returns the first answer that lists the caller by one of its peer URLs, selfURLs.
+// If selfURLs is empty, it returns the first answer. If no answer lists the caller, it returns the last one.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()

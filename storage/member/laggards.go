@@ -83,10 +83,11 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of sending a snapshot to l, and returns the number of consecutive failures. After a success,
-// it returns the number of failures before that success.
+// end records the outcome of sending a snapshot to l. failures is the number of consecutive failed attempts. If this
+// attempt succeeded, it is the number of failures before it.
 //
-// news is true for a success after a failure, and for an error that differs from the previous attempt's.
+// news reports whether the outcome has changed: a success follows a failure, or err differs from the previous attempt's
+// error.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -137,8 +138,10 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed. It returns
-// false while a snapshot is being sent. The receiving member reports that case itself (see serveAppliedIndexes).
+// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed.
+//
+// It returns false while a snapshot is being sent. In that case the receiving member itself reports that it cannot be
+// the sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -157,8 +160,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// The snapshot is still being sent. Keep the laggard even if it is silent, because the snapshot may be
-			// delaying the laggard's other messages.
+			// The snapshot is still being sent, and may be delaying the replica's other messages. Keep the replica in
+			// the list even if it is silent.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:
@@ -167,7 +170,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 	}
 }
 
-// dropSlowest stops keeping the log for the replicas that lag the most, and returns their IDs.
+// dropSlowest gives up on the replicas that are furthest behind, so that they no longer hold back log truncation. It
+// returns their IDs.
 func (ls *laggards) dropSlowest() (ids []uint64) {
 	behind := ls.maxTruncateIndex()
 	ls.mu.Lock()
@@ -181,7 +185,7 @@ func (ls *laggards) dropSlowest() (ids []uint64) {
 	return ids
 }
 
-// heldBytes returns how many bytes of the log are kept for laggards.
+// heldBytes returns how many bytes of the log are kept for replicas that catch up from a snapshot (see [laggard]).
 func (r *replica) heldBytes() int64 {
 	behind := r.laggards.maxTruncateIndex()
 	if behind == math.MaxUint64 {

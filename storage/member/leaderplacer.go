@@ -26,7 +26,7 @@ type leaderPlacer struct {
 	leader []uint64
 	// electedAt is the tick at which core's leader last changed.
 	electedAt uint64
-	// ledCore reports whether this member led core at the last check.
+	// ledCore reports whether this member was the leader of the core group at the last call of placeLeaders.
 	ledCore bool
 	// waitTicks counts the consecutive ticks in which this member led the core group, but either was not the sequencer
 	// or lacked a replica of some group.
@@ -54,7 +54,8 @@ func (g *leaderPlacer) loop(ctx context.Context) {
 				g.ticksSinceMove[i]++
 			}
 			g.placeLeaders()
-			// Resend the sequencer's promise, in case it was lost.
+			// Resend the sequencer's [revline.Promise], in case it was lost. The other members need it to advance their
+			// closed revision.
 			g.promises.send()
 			g.pauses.tick()
 			g.health.tick()
@@ -85,7 +86,7 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isUnreachable(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // A leader exists, so stop waiting for an election.
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // Cancel the extra delay that follows a campaign.
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
 		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
 		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
@@ -235,8 +236,11 @@ func (g *leaderPlacer) abandonDeposed() {
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
 		// Give up on a member only if it had already been silent for more than half an election timeout when the new
-		// leader was elected. Silence since then proves nothing, because followers send each other no raft messages. A
-		// former sequencer that responded until the election is worth waiting for: it knows which writes had no effect.
+		// leader was elected. Silence that began later proves nothing, because followers send each other no raft
+		// messages.
+		//
+		// If the former sequencer responded until the election, keep waiting for it. It can report which writes had no
+		// effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

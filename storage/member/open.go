@@ -126,7 +126,8 @@ func (m *Member) openReplicas() error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// A joining member has no state until it receives core's snapshot (observer.Restored).
+	// A joining member has no state until it receives the core group's snapshot. [observer.Restored] then marks the
+	// directory as started.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err
@@ -141,7 +142,7 @@ func (m *Member) openReplicas() error {
 	return nil
 }
 
-// openLine creates the revision line and the sequencer.
+// openLine creates the [revline.Line], which tracks revisions across all groups, and the sequencer.
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:     m.cfg.Events,
@@ -246,7 +247,7 @@ func (m *Member) startWorkers() {
 	m.run(m.tokenKeys.loop)
 }
 
-// onAdvance is called when the closed revision has grown.
+// onAdvance is called when this member has fully applied more revisions, that is, when [revline.Line.Closed] has grown.
 func (m *Member) onAdvance() {
 	m.compactions.advance()
 	m.readiness.update()

@@ -51,7 +51,8 @@ func (o origin) encode() []byte {
 	return b
 }
 
-// admit returns an error if another member's encoded origin contradicts o.
+// admit returns an error if another member was created from different data than this one. encoded is the JSON of that
+// member's [origin].
 func (o origin) admit(encoded string) error {
 	var other origin
 	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
@@ -89,8 +90,9 @@ func (d *DataDir) readOrigin() (o origin, found bool, err error) {
 	return o, true, nil
 }
 
-// loadOrigin sets be.origin.
-// REQUIRES: this process has not yet bootstrapped core.
+// loadOrigin sets be.origin, which describes the data that this member was created from.
+//
+// REQUIRES: this process has not yet bootstrapped the core group.
 func (be *backend) loadOrigin(core *replica) (err error) {
 	var found bool
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {

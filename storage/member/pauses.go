@@ -32,8 +32,8 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer, but may have been replaced during a recent pause. Safety
-// does not depend on this check.
+// mayBeDeposed reports whether this member is the sequencer and was recently paused, so that another member might have
+// been elected in its place. Safety does not depend on this check.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.IsSoleVoter() {
 		return false

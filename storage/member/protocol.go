@@ -27,9 +27,10 @@ const (
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
-	// methodFormats may be called on any member.
+	// methodFormats asks a member for the newest data format level that it can read. If the request carries a new
+	// level, the member also records that level. It may be called on any member.
 	methodFormats
-	// methodTime may be called on any member.
+	// methodTime asks a member for its current time. It may be called on any member.
 	methodTime
 	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
 	methodAppliedIndexes
@@ -88,7 +89,7 @@ func fromRemote(err error) error {
 		case errors.Is(e, group.ErrStopped):
 			return group.ErrLeaderChanged // ErrStopped would wrongly suggest that this member has stopped.
 		case e != nil:
-			return asSequencer(e) // Translate lease.ErrNotPrimary here, because older members do not.
+			return asSequencer(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):

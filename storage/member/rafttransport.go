@@ -41,14 +41,14 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. It can be delayed if this member is the sequencer, because the
-		// receiver must wait anyway for the sequencer's next entry or closed revision (see [promises]).
+		// An empty append carries only the commit index. If another member is the sequencer, the append is urgent,
+		// because that member needs the commit index to answer requests.
 		//
-		// If another member is the sequencer, the append is urgent: that member needs the commit index to answer
-		// requests.
+		// If this member is the sequencer, the append can wait. The receiver has to wait for this member's next entry
+		// or promise anyway (see [promises]).
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// If the index is the same as in the previous response, the append was empty. Such a response can wait.
+		// A successful response that repeats the previous response's index acknowledges no new entries, so it can wait.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

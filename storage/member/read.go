@@ -23,8 +23,8 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads. It is a [heldReader], so it is safe to use during shutdown. If Config.Through is
-	// set, reader is the wrapper that it returned.
+	// reader serves clients' reads, and is safe to use during shutdown. It is a [heldReader], wrapped by Config.Through
+	// if that is set.
 	reader evaluate.Reader
 	points pointQueue
 }
@@ -91,8 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// Fail if this member has applied a newer version of the table that the request was checked against. Compare the
-	// versions just before calling w.Begin, or after the read if w.Begin is never called.
+	// Fail if the request was checked against outdated records, such as an old version of the auth table. Compare the
+	// versions just before calling w.Begin. If w.Begin is never called, compare them after the read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {

@@ -29,7 +29,7 @@ type pointAnswer struct {
 	err   error
 }
 
-// point returns the read point for a linearizable read of the given groups.
+// point asks the sequencer which revision and log indexes a linearizable read of the given groups must wait for.
 func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	if rp.seq.isLocal.Load() {
 		return rp.seq.localPoint(ctx, groups)
@@ -85,7 +85,8 @@ func (rp *readPath) askPoints() {
 // The reply includes MinCoreIndex only if the request includes askMinCoreIndex. Older releases send neither.
 const askMinCoreIndex = 1
 
-// remotePoint asks the sequencer for a read point.
+// remotePoint asks the sequencer for a [revline.Point]: the revision to read at, and the log indexes that the groups
+// must apply first.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, request)
@@ -144,7 +145,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 	return reply, nil
 }
 
-// localPoint confirms this member's epoch, and returns a read point.
+// localPoint confirms that this member is still the sequencer, and returns the [revline.Point] at which to serve a
+// linearizable read of the given groups.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
 	// The point's compacted revision must cover every compaction that was acknowledged before the call.

@@ -27,18 +27,20 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer may have shown clients a revision above its closed revision. It has applied every write that
-	// it acknowledged, so it may already have all changes to these groups up to the shown revision. If so, read at that
-	// revision without waiting for it to close.
+	// Read without waiting if this member has every change to these groups, up to the highest revision that it may have
+	// shown to clients. This applies only to a former sequencer, which has applied every write that it acknowledged.
+	// Other groups may still lag behind that revision (see [revline.Line.Closed]).
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member could not catch up to a revision that it has already reported to clients. Fall back to an older
-		// revision at which these groups are complete. A client may then see the header revision go backwards. Even so,
-		// a read within one group never returns an older version of a key than an earlier read did.
+		// This member could not catch up to a revision that it has already reported to clients. Read at a revision up
+		// to which it has applied every change in these groups.
+		//
+		// The client may then see the header revision go backwards. But a read within one group never returns an older
+		// version of a key than an earlier read did.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
@@ -82,15 +84,17 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether this member has stalled, so that a read should not wait for it to catch up. Progress is
-// measured by the closed revision, up to which this member has applied everything.
+// isStuck reports whether this member has stopped catching up, so that a read should not wait for it. It watches the
+// closed revision: the revision up to which this member has applied every change.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
-	// The member is stuck in two cases: the sequencer is another member and has not advanced the closed revision
-	// for an election timeout, or no quorum is reachable.
+	// The member is stuck if either of these holds:
+	//
+	//   - The closed revision has not advanced for an election timeout, and this member is not the sequencer.
+	//   - No quorum is reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

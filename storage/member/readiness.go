@@ -83,9 +83,8 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the cluster's current records, such as its users. A change to the records
-// has no revision. So a member that has caught up by revision (see readiness.firstPromise) may still lack such a
-// change.
+// awaitRecords waits until this member has the cluster's current records, such as its users. Catching up to a revision
+// (see readiness.firstPromise) is not enough, because changing a record does not create a revision.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()

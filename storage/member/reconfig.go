@@ -300,7 +300,7 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	return rc.changeCore(ctx, change)
 }
 
-// changeCore makes the change in core.
+// changeCore proposes a membership change to the core group, and waits until this member has applied it.
 func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	id := change.Info.ID
 	done := func() bool {

@@ -12,8 +12,8 @@ import (
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is the number of entries by which the learner may lag. With a lag this small, the missing
-	// entries might simply be in flight.
+	// maxInflightEntries is the number of entries by which a learner may lag and still count as caught up. With a lag
+	// this small, the missing entries might simply be in flight.
 	maxInflightEntries = 16
 )
 

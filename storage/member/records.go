@@ -113,7 +113,8 @@ func (rs *records) get(name string) (version int64, rows map[string][]byte, err 
 	return rs.readLocked(name)
 }
 
-// read loads a table from core's state into the cache.
+// read loads a table from the core group's store into the cache.
+//
 // REQUIRES: the databases stay open during the call (see env.hold).
 func (rs *records) read(name string) (version int64, rows map[string][]byte, err error) {
 	rs.mu.Lock()

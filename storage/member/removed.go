@@ -88,7 +88,7 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 	return all, nil
 }
 
-// refusesAll reports whether this member refuses every member that has been removed from the cluster.
+// refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
 	// If ms.load is running, wait for it to return. It may have read a group's replicas before they changed.
 	ms.loadMu.Lock()

@@ -47,7 +47,7 @@ func (s *scrubber) loop(ctx context.Context) {
 	}
 }
 
-// scrub deletes all versions freed by the compactions that have taken effect.
+// scrub deletes all compacted versions, up to the last compaction that has taken effect.
 func (s *scrubber) scrub(ctx context.Context) error {
 	if !s.pending() {
 		return nil

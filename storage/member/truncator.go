@@ -16,10 +16,11 @@ type truncator struct {
 	network *network
 }
 
-// These constants set how often the logs' lengths are checked. The interval grows with Config.SnapshotCount.
+// These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
 //
-// A check that finds a long log flushes the state early. Each flush costs several syncs, and creates a table that
-// Pebble must compact. So the checks are infrequent. A busy cluster soon fills the memtable and flushes anyway.
+// The checks are infrequent because truncating a long log can force an early flush of the state. A flush costs several
+// syncs, and creates a table that Pebble must compact. A busy cluster needs no early flush, because its memtable soon
+// fills up.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond

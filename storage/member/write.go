@@ -98,8 +98,9 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // applied every write that was acknowledged in earlier epochs.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Fail if the request was checked against a table, such as the auth table, that has changed since. Repeat this
-		// test on every attempt, because the call of wp.count between attempts may take a long time.
+		// The caller may have checked the request against a table of records, such as the auth table. Fail if that
+		// table has changed since then. Test this on every attempt, because wp.count runs between attempts and may take
+		// a long time.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}

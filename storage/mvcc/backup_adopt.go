@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key's surviving version has a lease, write its lease attachment ('a' row) again. The dropped version may
-	// have had the same lease, in which case the row was deleted above.
+	// If the key has a lease at revision ad.At, attach the key to it again. The code above deleted that attachment if
+	// the dropped version had the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -241,7 +241,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases performs step 3 of Adopt for the keys of a group.
+// leases recreates the revoked leases that still have keys in group g, with a minimal TTL so that the keys expire. This
+// is step 3 of [Adopt].
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {

@@ -9,10 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay applies the changes made after a backup to the state that Adopt has prepared from that backup. It is not safe
-// for concurrent use.
+// Replay brings a restored backup forward by applying the changes that were made after it. It is not safe for
+// concurrent use.
 //
-// Run a Replay before the raft logs are created. After Finish, call Adopt again with the new revision.
+// Call Adopt first to prepare the backup's state, and again with the new revision after Finish. The replay must run
+// before the raft logs are created.
 type Replay struct {
 	// rows batches the writes. rows.written counts the bytes that the replay has added to each group, until
 	// Replay.stores adds them to the group's Applied.Written.

@@ -20,7 +20,7 @@ type Batch struct {
 	// one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written counts the bytes of the long entry that are already committed.
+	// written counts the bytes already committed for an entry that is too large for one batch.
 	written int
 	out     Outcome
 	next    Applied
@@ -36,10 +36,11 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the lease attachments ('a' rows) of keys that were detached from a lease. Commit deletes each
-	// row unless a BulkDelete needs it.
+	// detached holds the lease attachments ('a' rows) of detached keys that a BulkDelete might still need. Commit
+	// checks each row, and deletes it if no BulkDelete needs it.
 	detached map[string]struct{}
-	// staged holds the pieces of an incomplete entry (staged.go).
+	// staged holds the pieces received so far of an entry that was too long for the raft log and was split (see
+	// staged.go).
 	staged [][]byte
 
 	// puts and deletes are the numbers of changes in the batch.
@@ -355,7 +356,8 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision replaces the decision that Store.Decision returns.
+// SetDecision records the latest decision, a log entry in which the core group commits a multi-group change. others
+// holds the change's encoded effects on the other groups. [Store.Decision] returns the recorded values.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))

@@ -184,8 +184,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// An ingest has just replaced the rows. It may have brought BulkDeletes whose tombstones are not written yet,
-		// and the pending list read above might not include them. Try again.
+		// A received snapshot has just replaced the rows, so try again. The snapshot may contain BulkDeletes whose
+		// tombstones are not written yet. The pending list read above might not include them.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}

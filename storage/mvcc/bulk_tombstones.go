@@ -28,7 +28,8 @@ type bulkKeys struct {
 	begun   bool
 	// visitSpared makes the iterator visit every key attached to the lease, even if d does not delete the key.
 	visitSpared bool
-	// spared is set if d does not delete the current key.
+	// spared is set if the bulk delete skips the current key, because the key is already deleted or no longer belongs
+	// to the lease.
 	spared bool
 
 	key  []byte
@@ -157,8 +158,8 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers means that this replica has diverged: the keys of a BulkDelete do not match the sequencer's count. The
-// deletion is completed anyway.
+// ErrBulkDiffers means that this replica has diverged. The keys that it found for a [BulkDelete] differ in number or
+// total size from what the raft log entry records. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: the keys of a bulk delete do not match the count or size in its raft log entry")
 
 // WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
@@ -185,9 +186,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: for a lease, hold s.commitMu from the scan until d.at, the last key processed, is updated. A batch that
-		// detaches a key from the lease compares the key with d.at. This tells the batch whether d still needs the row
-		// that attaches the key to the lease (see bulkDeletes.needs).
+		// NB: for a lease, s.commitMu must be held from this scan until d.at (the last key processed) is updated. A
+		// batch that detaches a key from the lease reads d.at, to decide whether d still needs the key's attachment row
+		// (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -232,7 +233,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Also visit the 'a' rows that Batch.detach left because d was pending.
+	keys.visitSpared = true // Include stale lease attachments, left while d was pending.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -243,8 +244,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes tombstones for the next batch of d's keys, and skips the spared ones. exhausted must be set if
-// this is d's last batch. laterDeletes holds the pending BulkDeletes after d.
+// writeTombstones writes tombstones for the next batch of d's keys. It skips any key that d does not delete (see
+// bulkKey.spared). exhausted must be set if this is d's last batch. laterDeletes holds the pending BulkDeletes after d.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {

@@ -219,7 +219,8 @@ func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, er
 	return rec, nil
 }
 
-// makeEvent builds the event of a 'k' row. It copies key and rec.
+// makeEvent builds the event for a stored version of key. rec is the version's row in [tableData], and is empty for a
+// tombstone. makeEvent copies key and rec.
 func makeEvent(key, rec []byte, rev Revision) (*mvccpb.Event, error) {
 	buf := make([]byte, len(key)+len(rec))
 	copy(buf[copy(buf, key):], rec)

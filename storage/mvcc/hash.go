@@ -41,8 +41,9 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// etcd's hash includes a version at or below the compacted revision only if that version is still live at a certain
-	// revision, the anchor. The anchor is rev, or the compacted revision if no key exists at rev.
+	// Choose the anchor revision, to match etcd's hash. A version at or below the compacted revision is hashed only if
+	// it is still live at the anchor. The anchor is normally rev. If no key exists at rev, it is the compacted
+	// revision.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -92,8 +93,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes that w visits. It skips a version at or below the compacted revision, unless that
-// version is live at the revision given by anchor.
+// addAll hashes the changes that w visits. A change at or below revision compacted is included only if it is still its
+// key's live version at revision anchor.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

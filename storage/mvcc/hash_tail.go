@@ -15,9 +15,9 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum is the complete hash, including the versions up to From. This is needed if no key exists
-	// at revision To. In that case the hash covers old versions that the compaction deletes, so HashKV could not read
-	// them later.
+	// isFullHash is set if sum also covers the versions up to From, so that it is the complete hash. This is the case
+	// if no key exists at To. The hash of such an empty store includes old versions that the compaction deletes, so
+	// they must be hashed in advance.
 	isFullHash bool
 }
 
@@ -66,8 +66,10 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at revision t.To, as if the store had not been compacted at t.To. compactedRev must return
-// the current compacted revision.
+// HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It hashes the
+// remaining versions up to t.From, and joins the result with the saved checksum of the later changes.
+//
+// compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

@@ -166,7 +166,7 @@ func splitAttachKey(row []byte) (id int64, key []byte) {
 	return int64(binary.BigEndian.Uint64(row)), row[8:]
 }
 
-// attachBounds returns the engine's bounds for the 'a' rows of one lease.
+// attachBounds returns the iterator bounds for one lease's attachments ('a' rows), which list the keys of that lease.
 func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	lower = engine.AppendPrefix(binary.BigEndian.AppendUint64(g.table(nil, tableAttach), uint64(id)))
 	if uint64(id) == math.MaxUint64 {

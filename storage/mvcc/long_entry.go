@@ -74,8 +74,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// The metaUnfinished row marks a long entry that is only partly written. Keep the row until a batch reaches that
-	// entry. After a restart, the replay of the log may apply earlier entries first.
+	// Keep the metaUnfinished row until a batch reaches the revision of the partly written entry. After a restart, the
+	// log is replayed, and earlier entries can be applied before that one.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

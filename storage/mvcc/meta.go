@@ -8,11 +8,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The rows of the 'm' table. Part of the file format.
+// These constants name the rows of a group's metadata table ('m'). They are part of the file format.
 const (
 	// metaApplied: the applied position (Applied), written in the same batch as the changes.
 	metaApplied = "applied"
-	// metaClosed: a closed revision of the member, 8 bytes; see Batch.SetClosed.
+	// metaClosed: a revision up to which the member has applied everything in all groups, 8 bytes; see
+	// [Batch.SetClosed].
 	metaClosed = "closed"
 	// metaCompacted: the compacted revision, 8 bytes.
 	metaCompacted = "compacted"
@@ -22,8 +23,9 @@ const (
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
-	// metaDecision: the last multi-group decision, a log entry in which the core group commits a change to several
-	// groups. The row holds the decision's 8-byte ID. The effects on the other groups follow, encoded as in that entry.
+	// metaDecision: the last decision. A decision is an entry in the core group's log that commits a change to several
+	// groups. The row holds the decision's 8-byte ID, followed by its effects on the other groups, encoded as in that
+	// entry.
 	metaDecision = "decision"
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
@@ -42,7 +44,8 @@ type Applied struct {
 	// Epoch is the epoch of the group's last fence, the entry with which a sequencer begins its epoch. Number is the
 	// number of the last entry applied in that epoch (docs/protocol.md, 2).
 	Epoch, Number uint64
-	// Completed is the id of the last multi-group decision that the group has completed.
+	// Completed is the ID of the last decision that this group has carried out. A decision is an entry in the core
+	// group's log that commits a multi-group change (see [Store.Decision]).
 	Completed uint64
 	// Written is the total size of all versions ever written; see Store.Bytes.
 	Written int64

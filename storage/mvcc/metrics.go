@@ -38,8 +38,8 @@ func (s *Store) Stats() Stats {
 	}
 }
 
-// versionBytes returns the size of a version's two rows. The 'k' row holds the key and the record, and the
-// 'r' row holds the key again.
+// versionBytes returns the size of the two rows that store a version (see doc.go). The data row ('k') holds the key and
+// the record. The row in the revision index ('r') holds the key again.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // 24 bytes hold the revisions and the key terminators.
 	return int64(fixed + 2*len(key) + record)

@@ -109,8 +109,12 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish adds the derived rows, sets the groups' revisions, and makes everything durable. The compacted and
-// scrubbed revisions may be 0.
+// Finish completes the restore and flushes it to disk. It deletes stale lease attachments, and sets every group to the
+// given revision.
+//
+// compacted is the compacted revision of the restored data. scrubbed is the revision up to which compacted versions are
+// already deleted. Both may be 0.
+//
 // REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	if revision > MaxImported {
@@ -154,7 +158,8 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes a group's stale lease attachments ('a' rows). It also records in core which leases the group uses.
+// attach deletes the stale lease attachments ('a' rows) of group g. It also records in the core group which leases g
+// uses.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {

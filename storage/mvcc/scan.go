@@ -266,8 +266,8 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row's length bounds the encoded size of the value, the create revision, the version and the lease.
-	// This holds because the row encodes numbers as varints, as protobuf does. A KeyValue adds only the key, the mod
+	// The stored row holds the value, the create revision, the version and the lease. These fields take no more space
+	// in protobuf than in the row, because both encode numbers as varints. A KeyValue adds only the key, the mod
 	// revision, tags and lengths.
 	const tags = 6
 	value := sc.it.LazyValue()

@@ -82,7 +82,7 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	}()
 	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
 	if from >= target {
-		return true, nil // An ingest has replaced the rows.
+		return true, nil // A snapshot has replaced the rows; nothing is left to scrub.
 	}
 	if s.partlyScrubbed.Load() {
 		last = from
@@ -177,7 +177,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	})
 }
 
-// errTooMuch means that the replaced versions exceed the Keeper's limit.
+// errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
 var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
 
 // withinKeeperLimit runs fn so that the round stays within [Keeper.MaxRoundBytes]. The argument of fn is the number of
@@ -188,7 +188,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 	s, bytes := r.store, r.keeper.MaxRoundBytes()
 	for n := limit; ; {
-		// Use the limit learned from earlier attempts, on the assumption that the versions have similar sizes.
+		// s.roundChanges estimates how many changes fit in the Keeper's limit. The estimate comes from earlier
+		// attempts, and assumes that versions have similar sizes.
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
@@ -267,7 +268,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is the number of lookups between two yields of the processor.
 const looksPerYield = 16
 
-// findReplaced finds the versions that the changes have replaced, and offers them to the Keeper.
+// findReplaced looks up the older version that each change replaced. It offers these versions to the [Keeper] before
+// the scrub deletes them.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -297,8 +299,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// A revision may change a key several times. Only the last of these changes can count as a tombstone. The rows
-		// of the earlier changes are deleted anyway, because each is replaced by the next change.
+		// Mark a deletion as a tombstone only if it is the last change to its key in this revision. An earlier deletion
+		// needs no mark: the key's next change replaces it, so its row is removed like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

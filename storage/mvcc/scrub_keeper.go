@@ -79,7 +79,8 @@ func (s *Store) FillNewer(all []KeyRevision) error {
 	return nil
 }
 
-// DecodeVersion decodes a 'k' row. The result aliases key and record.
+// DecodeVersion decodes a version of a key from the arguments of [Keeper.Keep]. record holds the version's encoded
+// metadata and value (its 'k' row). The result aliases key and record.
 func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
 	err = v.set(rev, key, record)
 	return v, err

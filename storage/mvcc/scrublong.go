@@ -10,9 +10,9 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// The first step already records the long revision as scrubbed, because it makes the older revisions unreadable. A
-// crash may leave the remaining steps undone. So the first scrub after Open starts one revision before the recorded
-// one.
+// Older revisions are unreadable after the first step, so that step already records the long revision as scrubbed.
+// After a crash, the recorded revision may therefore be only partly scrubbed. To finish it, the first scrub after Open
+// starts one revision earlier.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -26,7 +26,7 @@ func (s *Store) scrubFrom() int64 {
 // cutLong shortens the round so that it ends at revision main-1. It is called if revision main has too many changes for
 // one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If no earlier revision is left to scrub, this round is empty, and scrubLong will scrub the long revision.
+	// If main is the first revision left to scrub, leave the round empty. [Store.scrubLong] will handle that revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -73,8 +73,8 @@ func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func()
 	return true, nil
 }
 
-// preparePart lists up to limit changes, and finds the versions that they free. It starts at the given key of the
-// revision index, and returns the key at which to continue, or nil at the end.
+// preparePart reads up to limit changes from the revision index, and finds the older versions that they replaced. first
+// is the index key at which to start. next is the key at which to continue, or nil at the end.
 func (r *scrubRound) preparePart(first []byte, limit int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -118,7 +118,7 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 }
 
 // stepOfLong runs one step of scrubLong. It takes the next few changes from r.changes, and deletes the versions that
-// they made obsolete. In the Keeper's pass it deletes nothing.
+// they made obsolete. It deletes nothing if r.keeper is set, because that pass only hands versions to the [Keeper].
 //
 // stepOfLong returns false if a snapshot has been ingested since the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {

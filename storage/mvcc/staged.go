@@ -12,7 +12,8 @@ import (
 // 's' table until the last one arrives. Because they are part of the state, it is safe to truncate the log, apply
 // a configuration, or send a snapshot between two pieces.
 
-// Stage stores the next piece of an incomplete entry. The caller must not modify piece afterwards.
+// Stage stores the next piece of a large entry that is split across several raft log entries. The caller must not
+// modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
 	// NB: force append to copy the slice. A Batch that was discarded may share the backing array.
@@ -35,7 +36,8 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns the number of staged pieces. Only the applying goroutine may call it.
+// Staged returns how many pieces of an incomplete entry are stored; see [Batch.Stage]. Only the applying goroutine may
+// call it.
 func (s *Store) Staged() int { return len(s.staged) }
 
 // StagedBytes returns the total size of the staged pieces. Any goroutine may call it.

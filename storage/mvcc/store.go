@@ -24,8 +24,8 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// scrubbing is like scrubbed, but advances before the versions are deleted rather than after. See
-	// [Store.CompleteFrom].
+	// scrubbing is the revision up to which Scrub has started to delete versions. It advances before the deletion, and
+	// scrubbed advances after it. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
 	// partlyScrubbed is set while [Store.Scrubbed] reports a revision that is only partly scrubbed. A revision with too
 	// many changes for one batch is scrubbed in several steps, and the first step already records it as scrubbed
@@ -39,8 +39,8 @@ type Store struct {
 	// scrubMu is held by WriteTombstones, ForgetTimes, Ingest.Commit, and each step of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount counts the Ingests that have replaced the rows, or are about to. An Ingest increments it while
-	// holding scrubMu, after updating Store.bulk.
+	// ingestCount lets readers and Scrub detect that a snapshot has replaced the store's rows. [Ingest.Commit]
+	// increments it under scrubMu, after updating Store.bulk and before replacing the rows.
 	ingestCount atomic.Int64
 	// beforeViewHook is for tests, and may be nil. Store.view calls it between loading the pending BulkDeletes and
 	// opening the iterator.
@@ -71,7 +71,8 @@ type Store struct {
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is an in-memory copy of the metaUnfinished row. The applying goroutine owns it.
+	// unfinished is the highest revision written so far for a partly applied long entry (see [Store.IsLong]), or 0. It
+	// is an in-memory copy of the metaUnfinished row. The applying goroutine owns it.
 	unfinished int64
 	// longBytes is the threshold for long entries: an entry is long if its effects exceed this size. See SetLongBytes.
 	longBytes int

@@ -81,8 +81,8 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	return all, it.Error()
 }
 
-// MomentOf returns the last moment that was recorded at or before revision rev. Its time is approximately when
-// rev was created. ok is false if there is no such moment.
+// MomentOf returns the latest [Moment] with a revision at or below rev. Only some revisions have a recorded time, so
+// the result's time approximates the creation time of rev. ok is false if there is no such Moment.
 func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -92,7 +92,8 @@ func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	return momentAt(it, it.SeekLT(s.group.timeKey(nil, rev+1)))
 }
 
-// MomentAfter returns the first recorded moment after t. ok is false if there is none.
+// MomentAfter returns the first revision whose recorded time is after t, along with that time. ok is false if there is
+// none.
 func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {

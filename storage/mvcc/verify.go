@@ -23,7 +23,7 @@ type Rows struct {
 	Attached int64
 	// Leases counts the leases.
 	Leases int64
-	// Records counts the rows in all tables of records.
+	// Records counts the records, which hold cluster data such as users and alarms (see records.go).
 	Records int64
 	// Bytes is the expected value of Store.Bytes.
 	Bytes int64
@@ -38,11 +38,11 @@ type verifier struct {
 	onDamage func(damage string)
 	rows     Rows
 	steps    int
-	// compacted is the revision of core's last compaction.
+	// compacted is the revision of the core group's last compaction.
 	compacted int64
-	// revsFound counts the versions whose 'r' row was found.
+	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
-	// attachFound counts the keys whose 'a' row was found.
+	// attachFound counts the keys that have a lease and were found in the lease index (the 'a' rows).
 	attachFound int64
 	keyBuf      []byte
 
@@ -249,7 +249,7 @@ func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	return true, closer.Close()
 }
 
-// checkHasRevsRow checks that a version has its 'r' row.
+// checkHasRevsRow checks that the revision index (the 'r' rows) maps rev to the given user key.
 func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	v.keyBuf = v.group.revsKey(v.keyBuf[:0], rev)
 	found, err := v.has(v.keyBuf, func(row []byte) {
@@ -281,7 +281,7 @@ func (v *verifier) attachment(user []byte, lease int64) error {
 	return err
 }
 
-// revsRow checks that an 'r' row has its 'k' row.
+// revsRow checks that an entry of the revision index (an 'r' row) refers to a stored version (a 'k' row).
 func (v *verifier) revsRow(key, user []byte) error {
 	rev, err := splitRevsKey(key)
 	if err != nil {
@@ -401,8 +401,9 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version most recently passed to fn. A pending BulkDelete may have deleted that version without
-	// storing a tombstone yet. In that case the function below synthesizes a tombstone, which has no sub-revision.
+	// last is the version most recently passed to fn. A pending BulkDelete may have deleted it without writing a
+	// tombstone yet. In that case the closure below passes a synthetic tombstone to fn. That tombstone has no
+	// sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

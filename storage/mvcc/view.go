@@ -73,8 +73,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// An ingest has replaced a store's rows, and the new rows may lack the tombstones that FinishDeletes has just
-		// written. Try again.
+		// A snapshot has replaced a store's rows in the meantime (see [Ingest]). The new rows can lack the tombstones
+		// that FinishDeletes has just written, so try again.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)

@@ -23,7 +23,7 @@ const (
 	firstBatchRows = 1 << 10
 )
 
-// rowBatch holds consecutive revisions and their 'k' rows.
+// rowBatch holds consecutive revisions, each with its key and its row from the data table (the 'k' row).
 type rowBatch struct {
 	rows []batchRow
 	// data holds the keys and the rows.
@@ -35,7 +35,8 @@ type batchRow struct {
 	rev Revision
 	// store is an index into walk.stores.
 	store int
-	// The key is batch.data[key:rec], and the 'k' row is batch.data[rec:end].
+	// key, rec and end are offsets into rowBatch.data. The key is data[key:rec]. The version's encoded metadata and
+	// value (its 'k' row) are data[rec:end].
 	key, rec, end int
 }
 
@@ -97,7 +98,8 @@ func (r *batcher) refill() error {
 	return nil
 }
 
-// fetch fills b with the 'k' rows of the given revisions. It returns false if the rows do not fit in one batch.
+// fetch reads the key and the stored version (the 'k' row, see doc.go) of each given revision into b. It returns false
+// if they do not fit in one batch.
 func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return r.keys[rows[i].key:rows[i].rec] }
@@ -139,7 +141,7 @@ func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row returns a 'k' row. The result is valid until the iterator moves.
+// row returns the data row (see tableData) of key at revision at.rev. The result is valid until the iterator moves.
 func (r *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	r.seek = r.w.stores[at.store].store.group.dataKey(r.seek[:0], key, at.rev)
 	if !data.SeekGE(r.seek) || string(data.Key()) != string(r.seek) {

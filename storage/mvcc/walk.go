@@ -33,7 +33,8 @@ type walk struct {
 type storeWalk struct {
 	store *Store
 	revs  *engine.Iterator
-	// data iterates over the 'k' table of the same view. It is opened on first use.
+	// data iterates over the data table ('k'), and sees the same state of the database as revs. It is opened on first
+	// use.
 	data *engine.Iterator
 	// sortKey is the encoding of the current revision, or nil at the end.
 	sortKey []byte
@@ -41,8 +42,8 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys, if set, replaces revs as the source of changes. It yields the keys whose tombstones one [BulkDelete] has
-	// not written yet.
+	// keys is set if this storeWalk follows a pending [BulkDelete] instead of revs. It yields the deleted keys that
+	// have no tombstone yet.
 	keys *bulkKeys
 	sub  int64
 }
@@ -96,7 +97,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 			return err
 		}
 		// NB: these tombstones can get sub-revisions that are too low, but they still sort correctly among the other
-		// changes. The numbering continues from d's last written tombstone, and ignores any unwritten ones before span.
+		// changes. The numbering continues from d's last written tombstone. It does not count the unwritten tombstones
+		// of keys before span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -193,8 +195,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the 'k' row of the current revision, which is empty for a deletion. The row is valid until the next
-// call of any method of w.
+// record returns the encoded version (the 'k' row) that the current change wrote. The result is empty for a deletion,
+// and is valid until the next call of any method of w.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil

@@ -107,8 +107,10 @@ func (c *Incoming) Method() byte { return c.method }
 // Payload returns the call's payload, which the handler owns.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve passes a call from Config.HandleBatch to Handler.Call, on a worker goroutine. REQUIRES: the call has not been
-// answered yet.
+// Serve runs Handler.Call for c on a worker goroutine. Use it for a call that Config.HandleBatch received but does not
+// answer itself.
+//
+// REQUIRES: the call has not been answered yet.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
 // Answers batches the answers to calls from Config.HandleBatch. It is not safe for concurrent use.

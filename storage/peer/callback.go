@@ -125,7 +125,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials the member, and serves the gRPC method that the member requests.
+// serveCallback opens a connection to a member that cannot dial this one. On that connection, it serves the gRPC method
+// that the other member names.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

@@ -30,13 +30,16 @@ type outbox struct {
 	head  int
 	// numPushed and numTaken count the records that have ever entered and left the queue.
 	numPushed, numTaken uint64
-	// nextNotice is the next notice to send. A new notice replaces it, unless noticePinned is set.
+	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
+	// set.
 	nextNotice notice
-	// newerNotice is the newest notice that arrived while nextNotice was pinned.
+	// newerNotice holds the newest notice that could not replace nextNotice because noticePinned was set.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set if a frame is built while nextNotice still waits
-	// behind earlier records. Each replacement starts at the back of the queue, so without pinning a steady stream of
-	// notices could starve them all.
+	// noticePinned keeps a new notice from replacing nextNotice. It is set if a frame is built while nextNotice still
+	// waits for earlier records.
+	//
+	// Each new notice waits for all records that are already queued. Without pinning, a steady stream of notices could
+	// keep replacing each other, and none would be sent.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while lazy records wait for outbox.timer.
 	urgent, armed bool
@@ -238,15 +241,16 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing is left to send. Once the queue is empty every notice is due, so takeNoticeLocked has left none
-		// behind.
+		// Nothing is left to send. No notice is left either: a notice waits only for earlier records, so
+		// takeNoticeLocked has just taken the newest one, if there was any.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked returns the notice that is due, if any.
+// takeNoticeLocked removes and returns the newest [notice] that is due. If none is due, it pins nextNotice, if there is
+// one, and returns false.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

@@ -38,7 +38,7 @@ type peer struct {
 	// mu guards the fields below. The outbox's lock may be taken while it is held.
 	mu   sync.Mutex
 	urls []string
-	// notice holds the newest unsent payload of [Transport.Notify] while there is no connection.
+	// notice holds the newest [Transport.Notify] payload that could not be sent. It is sent on the next connection.
 	notice notice
 
 	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine that
@@ -132,9 +132,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
-		// breaks. The peer dials such a connection at our request (callback.go), so it might be running even though its
-		// URLs refuse our connections. The delay gives it time to dial us again.
+		// graceDeadline delays Handler.Lost, to give the peer time to dial us again. It is set when a callback
+		// connection breaks. The peer dials such a connection at our request (see callback.go), so it might still be
+		// running even though its URLs refuse our connections.
 		graceDeadline time.Time
 	)
 	for {

@@ -108,7 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for a snapshot, by dialing or by asking for a callback.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If raft messages already use a callback connection, try a callback first.
+	// If the peer had to dial this member for raft messages (see [callback]), first ask it to do the same for the
+	// snapshot.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {

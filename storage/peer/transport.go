@@ -26,8 +26,8 @@ type Handler interface {
 	// Raft receives a raft message for a group, and takes ownership of the payload. It is not called concurrently for
 	// one member. It must not block.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives the newest notice from a member, in order with that member's raft messages, and takes ownership
-	// of the payload. It must not block.
+	// Notice receives the newest payload that a member has sent with [Transport.Notify], and takes ownership of it.
+	// Notices arrive in order with that member's raft messages. Notice must not block.
 	Notice(from uint64, payload []byte)
 	// Call answers a call. The sender ID is 0 for a call made with Ask. ctx ends when the caller gives up or becomes
 	// unreachable. The handler owns the payload, and must not modify the reply after returning it.
@@ -283,8 +283,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A member that has no peers yet is still joining, and does not add the unknown peer. It will soon get the URLs of
-	// all peers, and can then dial them itself.
+	// Do not add the peer if this member has no peers yet. In that case this member is still joining, and will soon get
+	// the URLs of all peers, so it can dial them itself.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -13,10 +13,11 @@ import (
 )
 
 const (
-	// minCopyAge is the age at which a group's log, if short, is copied to a new segment. Copying keeps an idle group
-	// from pinning old segments. The age is the number of segments created since the log's first entry was written.
+	// minCopyAge is the age at which a short log is copied to a new segment. Copying keeps an idle group from pinning
+	// old segments. A log's age is the number of segments created since its first entry was written.
 	minCopyAge = 4
-	// maxCopyFraction is the fraction of a new segment that copied logs may fill.
+	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
+	// minCopyAge).
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4

@@ -29,11 +29,12 @@ type Config struct {
 	Groups []mvcc.GroupID
 	// Applied is how far each group is applied, in the order of Groups.
 	Applied []mvcc.Applied
-	// Closed is the closed revision that was stored before the member started.
+	// Closed is the value of [Line.Closed] that was stored before the member started.
 	Closed int64
 	// Sink may be nil.
 	Sink Sink
-	// Advanced, if set, is called when the closed revision has risen, before its waiters are woken.
+	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for that
+	// revision are woken.
 	Advanced func()
 	// Tell, if set, is called on the sequencer when it has a new [Promise] to send to the other members.
 	Tell func()
@@ -50,7 +51,7 @@ type Config struct {
 
 const defaultMaxHeldBytes = 64 << 20
 
-// Line is one member's view of the revision line.
+// Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
 	// These fields hold the results of the methods Present, Closed and Published. l.present and l.closed are
@@ -169,7 +170,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		for i := range l.groups {
 			if l.groups[i].epoch != epoch {
-				// Another epoch has fenced this group.
+				// The sequencer of another epoch has taken over this group.
 				return
 			}
 		}
@@ -227,8 +228,8 @@ func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision to a multi-group request. Until SettleMultiGroup is called, the revision
-// is outstanding in each group that was passed to BeginMultiGroup.
+// NextMultiGroup allocates the next revision for a multi-group request. Until SettleMultiGroup is called, the revision
+// counts as not yet applied in each group that was passed to BeginMultiGroup.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -263,7 +264,9 @@ func (l *Line) SettleMultiGroup() {
 
 // Applied records that group g has applied a batch. Call it after the batch is readable and before its requests are
 // answered.
-// REQUIRES: if the batch has a fence that changes the epoch, that fence is its first entry.
+//
+// REQUIRES: if the batch changes the epoch, its first entry is the fence, the log entry with which the new sequencer
+// takes over.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.groupIndex(g)
@@ -284,9 +287,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: the group has entered a later epoch, so end this member's epoch before handling the batch. The batch may
-		// come from the next sequencer. This member does not know which revisions that sequencer has handed out but not
-		// yet applied.
+		// NB: end this member's epoch (its term as the sequencer) before handling the batch. The group has entered a
+		// later epoch, so the batch may come from the next sequencer. This member cannot tell which of that sequencer's
+		// revisions are still unapplied.
 		l.endLocked()
 	}
 	if fenced {
@@ -309,8 +312,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records that a revision of this member's epoch was applied after the epoch had ended. It
-// raises Present, because the request that made the revision will still be answered.
+// appliedAfterEpochLocked records that a revision from this member's epoch was applied after the epoch ended. It raises
+// [Line.Present], the greatest revision that a response may show, because the revision's request will still be
+// answered.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -397,9 +401,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// This member still acts as the sequencer, but the revision comes from a newer sequencer. Leave l.present
-		// unchanged until this member's epoch ends. Until then, findClosedLocked derives [Line.Closed] from l.present.
-		// A higher value could make Closed cover revisions that this member has not applied.
+		// A newer sequencer has reported the revision, but this member still acts as the sequencer. Do not raise
+		// l.present until this member's epoch ends. On a sequencer, findClosedLocked computes [Line.Closed] from
+		// l.present. Raising it now could move Closed past revisions that this member has not applied.
 		return
 	}
 	l.raisePresent(revision)

@@ -52,8 +52,8 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed records that some events at or below revision are unavailable, and drops all queued events at or below it. It
-// does nothing if revision is already closed.
+// missed records a gap in the events that ends at revision, and drops the queued events up to that revision. It does
+// nothing if revision is at or below closed, the limit up to which events are published.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -68,8 +68,8 @@ func (m *merge) missed(revision, closed int64) {
 }
 
 // addAndTake adds a group's newly applied events to the merge. It returns, in order, the updates that are ready to be
-// published: those at or below the closed revision. dropped reports whether queued events were discarded to stay within
-// maxBytes.
+// published. An update is ready if its revision is at or below closed (see [Line.Closed]). dropped reports whether
+// queued events were discarded to stay within maxBytes.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -247,8 +247,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 // take that queue's events up to, but not including, end. Those events are closed, and precede the events of all other
 // queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Initially, end is the first revision that is not closed. The loop looks for the queue with the oldest event, and
-	// lowers end to the earliest event in any other queue.
+	// Find the queue with the oldest event. end starts just past the closed revision, and drops to the earliest event
+	// in any other queue.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

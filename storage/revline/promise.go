@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Promise is a guarantee by the sequencer: once each group has applied its log up to Promise.Indexes, no change up to
-// revision Promise.Closed is missing (docs/protocol.md, 4).
+// Promise is a guarantee from the sequencer to the other members. Once a member has applied each group's log up to the
+// index in Promise.Indexes, it has every change up to revision Promise.Closed (docs/protocol.md, 4).
 type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
@@ -53,10 +53,10 @@ func (l *Line) AddPromise(p Promise) {
 	})
 }
 
-// closedByPromisesLocked returns the greatest Closed revision of any usable promise, or 0 if no promise is
-// usable. A promise is usable once this member has applied all indexes that the promise names.
+// closedByPromisesLocked returns the highest revision that the sequencer's promises prove to be closed on this member,
+// or 0. A [Promise] counts only once this member has applied each group's log up to the index in that promise.
 //
-// It also drops every promise whose Closed revision is at or below the result.
+// It also drops the promises for revisions at or below the result.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

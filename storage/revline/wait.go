@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrEpochEnded means that the epoch ended during the wait.
+// ErrEpochEnded means that this member's epoch, its term as the sequencer, ended during the wait.
 var ErrEpochEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
 
 // Point specifies the state in which to serve a read.
@@ -120,8 +120,8 @@ func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until the given groups have applied all revisions that were handed out to them, up to the given
-// revision. It returns ErrEpochEnded if this member is no longer the sequencer.
+// WaitSettled blocks until the given groups have applied all their assigned revisions at or below revision. It returns
+// ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
 		if l.epoch == 0 {
@@ -138,8 +138,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A later sequencer hands out only revisions above l.ownRevision, so this member knows of every revision up to
-	// l.ownRevision. Each change in that range is either still outstanding or already applied here.
+	// This member knows of every revision up to l.ownRevision, because later sequencers assign only higher ones. So a
+	// change in that range has been applied here unless it is still listed as outstanding.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
@@ -169,8 +169,8 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until each of the given groups has applied the log index that p.Indexes lists for it, and core has
-// applied p.MinCoreIndex.
+// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes. It also waits for
+// the core group to reach p.MinCoreIndex.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {
@@ -182,7 +182,7 @@ func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) err
 	})
 }
 
-// WaitClosed blocks until the closed revision has reached revision.
+// WaitClosed blocks until this member has applied all changes up to revision, in all groups. See [Line.Closed].
 func (l *Line) WaitClosed(ctx context.Context, revision int64) error {
 	if l.closed.Load() >= revision {
 		return nil

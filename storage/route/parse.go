@@ -24,11 +24,10 @@ const (
 
 // Parse builds a table from the values of --resource-groups and --etcd-prefix.
 //
-// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names
-// of resources. An empty list assigns all keys to core. Core is the default, so the table has no route for a
-// resource that the list assigns to core.
+// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names of
+// resources. Keys belong to the core group by default, so assigning a resource to core adds no route to the table.
 //
-// Groups are numbered in the order of their names, starting at 2.
+// The other groups are numbered in the order of their names, starting at 2.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	prefix, err := normalizePrefix(etcdPrefix)
 	if err != nil {

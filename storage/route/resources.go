@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources assigns a number to each resource that has a route. There are few such resources, and clients cannot add
-// more by writing keys. A Resources value is immutable, and may be used concurrently.
+// Resources numbers the Kubernetes resources that a [Table] assigns to raft groups other than the core group. All other
+// keys share the number [Other], so clients cannot add numbers by writing keys. A Resources value is immutable, and is
+// safe for concurrent use.
 type Resources struct {
 	table *Table
 	names []string
@@ -29,7 +30,8 @@ func (t *Table) Resources() *Resources {
 		if t.owners[i] == mvcc.CoreGroup {
 			continue
 		}
-		// The bare path, such as /registry/pods, belongs to its resource too.
+		// A border can lack the trailing slash, as in /registry/pods. Add it, so that both forms get the same resource
+		// name.
 		name := Prefix(t.prefix).ResourceName(strings.TrimSuffix(string(border), "/") + "/")
 		n := slices.Index(r.names, name)
 		if n < 0 {

@@ -12,7 +12,7 @@ import (
 // MaxGroups is the maximum number of groups, including core. It is also the greatest group ID.
 const MaxGroups = 15
 
-// CoreName is the name of core.
+// CoreName is the name of the core group.
 const CoreName = "core"
 
 // Group holds the ID and the name of a group.
@@ -177,8 +177,8 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end key of the part of span that t.owners[i] owns. It also reports whether span continues beyond that
-// key.
+// cut returns the end of span or the end of the table's i-th key range, whichever comes first. more reports whether
+// span continues past that range.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

@@ -44,18 +44,19 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests that run together. A round holds every group that its requests touch, which
-// means that those groups evaluate no other requests.
+// round is a batch of multi-group requests that run together. It puts every group that the requests touch on hold. A
+// group on hold evaluates no other requests.
 type round struct {
 	epoch uint64
-	// groups is the set of groups that are still held for the round.
+	// groups is the set of raft groups that are still on hold for the round.
 	groups mvcc.GroupSet
 	// calls holds the unanswered calls.
 	calls []*call
 	// pendingCallbacks counts the callbacks that must still arrive before the round can take its next step.
 	pendingCallbacks int
 	effects          []evaluate.GroupEffects
-	// coreEffects holds a decision's effects on core.
+	// coreEffects holds the round's effects on the core group, if the round is committed as a [group.KindDecision]
+	// entry.
 	coreEffects []byte
 	// encodedEffects is otherEffects, encoded for core's log.
 	encodedEffects []byte
@@ -64,7 +65,7 @@ type round struct {
 	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
-	// startTime is when the round began to hold groups. It is zero if Config.Clock is nil.
+	// startTime is when the round began to put its groups on hold. It is zero if Config.Clock is nil.
 	startTime time.Time
 	// pause is the Sequencer.Pause call that this round serves, or nil. A round for Pause holds all groups until the
 	// caller resumes them or the epoch ends.
@@ -200,8 +201,9 @@ type outcome struct {
 	err error
 }
 
-// evaluate evaluates the calls of a round.
-// REQUIRES: the caller has set s.evaluating, which reserves the MultiGroup.
+// evaluate evaluates a batch of calls (a [round]).
+//
+// REQUIRES: the caller has set s.evaluating, which gives it exclusive use of s.cfg.MultiGroup.
 func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome

@@ -48,13 +48,14 @@ type Sequencer struct {
 	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
 	// inboxes.
 	mu sync.Mutex
-	// epoch is the current epoch, or 0 if there is none. It is set when the epoch's fences are proposed.
+	// epoch identifies this member's current term as the sequencer, or is 0 if there is none. It is set as soon as the
+	// fences (the log entries that start the epoch in each group) are proposed.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence.
 	fenced mvcc.GroupSet
-	// completed holds one ID per group: the last multi-group change that the group completed before it applied the
-	// epoch's fence.
+	// completed[i] is the ID of the last multi-group change that groups[i] completed before it applied the epoch's
+	// fence (see [Sequencer.Fenced]).
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int

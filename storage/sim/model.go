@@ -163,8 +163,8 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now returns the revision at which a step of the running txn reads. After the txn's first change,
-// that is the txn's new revision.
+// now returns the revision at which the running txn reads. This is the current revision until the txn changes a key,
+// and the txn's new revision afterwards.
 func (m *Model) now() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)

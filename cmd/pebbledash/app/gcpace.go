@@ -12,8 +12,7 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the lower limit of the headroom. If the store is small, this headroom is a large part of the
-	// process's memory.
+	// minHeadroom is the smallest headroom allowed. With a small store, it accounts for much of the process's memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
@@ -65,8 +64,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// minLiveBytes keeps a tiny heap from getting a huge percentage. Such a percentage would give far too much
-	// headroom if the heap grew before the next sample.
+	// Return the headroom as a percentage of the live heap. Count the heap as at least minLiveBytes. Otherwise a tiny
+	// heap would get a huge percentage, and far too much headroom if it grew before the next sample.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// maxAnswerBytes limits the XML document of an answer. A page of a listing has about a megabyte at most.
+// maxAnswerBytes limits the size of an XML response from S3. One page of a bucket listing is at most about a megabyte.
 const maxAnswerBytes = 64 << 20
 
 // wholeAnswers is a RoundTripper that reads each XML answer before minio-go sees it.

@@ -55,7 +55,7 @@ var noopFlags = []noopFlag{
 		"--warning-unary-request-duration to log slow requests"},
 }
 
-// NoopOptions are the values of noopFlags.
+// NoopOptions holds the values of the etcd flags that are accepted but have no effect. [noopFlags] lists those flags.
 type NoopOptions struct {
 	// fs is nil if AddFlags was not called.
 	fs *pflag.FlagSet

@@ -79,8 +79,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Clear onDemand if the plan restores the claim's namespace or a workload that uses the claim. If onDemand
-		// stays set, the claim is not restored.
+		// An onDemand claim is restored only if the plan also restores its namespace or a workload that uses it. In
+		// that case, clear onDemand and treat it like any other claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -185,11 +185,11 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding makes the step keep the current volume of an existing PersistentVolumeClaim, because Kubernetes
-// cannot rebind a claim. A volume cannot shrink either, so the step restores the old requested size only if that size
-// exceeds the volume's capacity.
+// keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume. Kubernetes
+// cannot rebind a claim.
 //
-// isGrowing is true if the step keeps the current requested size, and the volume has yet to grow to it.
+// A volume cannot shrink, so the step restores the old requested size only if it exceeds the volume's capacity.
+// Otherwise the current requested size stays, and isGrowing reports whether the volume has yet to grow to it.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

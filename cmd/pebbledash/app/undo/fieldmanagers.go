@@ -22,8 +22,8 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of them counts as a tool,
-// whatever its name.
+// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of them counts as a person
+// rather than a controller, even if its name is not in [tools].
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field or some of its subfields.
@@ -128,8 +128,8 @@ func (all owners) names(wantTools bool) string {
 //   - If only metadata or status has managers, one of those managers must be a person.
 //   - If obj has no managers, the result is true.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Collect the owners of the fields outside metadata and status. An object that a controller created still belongs
-	// to that controller after a person has added a label.
+	// Leave out the owners of metadata and status. Otherwise a controller's object would count as written by a person
+	// as soon as someone added a label to it.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {

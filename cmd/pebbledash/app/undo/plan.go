@@ -28,7 +28,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the stored values that precede Last, oldest first. It is needed only for volumes.
+	// Between holds the values from Was up to, but not including, Last, oldest first. It is set only for
+	// PersistentVolumes.
 	Between [][]byte
 }
 

@@ -60,8 +60,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps and sorts the plan. It also skips each step that has onDemand set, unless
-// another step needs it.
+// finish marks the risky steps and sorts the plan. Some objects, such as namespaces, are created only if another step
+// needs them (Step.onDemand). finish skips those that no step needs.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
@@ -202,8 +202,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// Restore the claim even if no other step needs it. An earlier undo recreated the namespace, but was
-		// interrupted before it reached the claim.
+		// An earlier undo recreated the namespace, but was interrupted before it restored this PersistentVolumeClaim.
+		// Restore the claim now, even if no other step needs it.
 		s.onDemand = false
 	}
 }

@@ -38,8 +38,7 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override says how precisely the user must select an object to bypass the rule. A more precise selection bypasses
-	// it too.
+	// override is the lowest [Specificity] at which the user's selection bypasses the rule.
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
