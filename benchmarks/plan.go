@@ -206,7 +206,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		}
 	}
 	if p.fill < p.value {
-		return errors.New("-fill must be at least -value")
+		return errors.New("-fill (total bytes) must not be less than -value (bytes per value)")
 	}
 	return nil
 }

@@ -157,7 +157,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the source's cluster ID "+
-			"is missing, its name is too long, or the base revision is negative")
+			"is missing, the source's name is too long, or the base revision is negative")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")

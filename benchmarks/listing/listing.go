@@ -138,7 +138,7 @@ func pages(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest,
 			return err
 		}
 		if c.last == nil {
-			return errors.New("a page has no keys, but has More set")
+			return errors.New("the server returned an empty page with More=true")
 		}
 		if request.Revision == 0 {
 			request.Revision = c.revision

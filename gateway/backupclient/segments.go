@@ -148,7 +148,7 @@ func (s *segmenter) checkLine(ctx context.Context) {
 		s.baseID = c.Backups[other].ID
 	default:
 		s.startOverLocked()
-		s.cfg.Logger.Warn("the repository no longer has a base backup for new changes; taking a new backup", "line", from.line)
+		s.cfg.Logger.Warn("the base backup is missing from the repository; taking a new backup", "line", from.line)
 	}
 }
 

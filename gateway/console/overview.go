@@ -38,7 +38,7 @@ func (c *console) list(r *http.Request, resource string, into any) error {
 	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}
 	c.API.ServeHTTP(answer, ask)
 	if answer.code != http.StatusOK {
-		return fmt.Errorf("the operators' API returned status %d", answer.code)
+		return fmt.Errorf("cannot list resources: the API returned HTTP status %d", answer.code)
 	}
 	return json.Unmarshal(answer.body, into)
 }

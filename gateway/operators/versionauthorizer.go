@@ -60,8 +60,8 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("authentication is disabled, so only clients on the member's own machine may see objects: "+
-					"enable authentication, or require client certificates"))
+				errors.New("authentication is disabled, so objects can be read only from the member's own machine; for remote access, "+
+					"enable authentication or require client certificates"))
 		}
 		allowed = allowed || by.MayRead(named.keys(r.prefix))
 		visible = func(key []byte) (bool, error) {

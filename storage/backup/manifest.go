@@ -207,8 +207,8 @@ func (m *Manifest) check() error {
 		return fmt.Errorf("its fields contradict each other (format version %d, %d incremental backups)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match the "+
-			"backup's revision", m.Line, m.Mark.Revision)
+		return fmt.Errorf("its backup line %q is invalid, or its mark.revision %d differs from its revision",
+			m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
 		return fmt.Errorf("its revision %d or its compacted revision %d is invalid", m.Revision, m.Compacted)
 	case len(m.Files) == 0:

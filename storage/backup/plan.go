@@ -165,9 +165,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("more than one backup line covers that time or revision (%s): "+
-		"choose one with --line; "+
-		"see \"pebbledash backup list\"", strings.Join(names, " and "))
+	return nil, fmt.Errorf("backup lines %s each cover that time or revision: choose one with --line; "+
+		"\"pebbledash backup list\" shows the lines", strings.Join(names, " and "))
 }
 
 // lineAt returns a plan that restores the state at the given time or revision. The plan uses only the backups and

@@ -80,11 +80,12 @@ func (m *Mirror) Check() error {
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: mirrored sub-revision %d.%d is out of order or too high (previous: %d)", last, c.Sub, sub)
+				return fmt.Errorf("evaluate: mirrored revision %d: sub-revision %d is too high or not greater than %d", last, c.Sub, sub)
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {
-				return fmt.Errorf("evaluate: mirrored change %d.%d has an invalid key, create revision or version", last, sub)
+				return fmt.Errorf("evaluate: mirrored change at revision %d.%d has an empty key or an invalid create revision or version",
+					last, sub)
 			}
 		}
 	}

@@ -121,7 +121,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	}
 	whole, err = joinPieces(append(batch.Staged()[:len(batch.Staged()):len(batch.Staged())], e.effects))
 	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
-		err = fmt.Errorf("the parts of large entry %d.%d were reassembled into an unexpected entry (kind %d, number %d.%d)",
+		err = fmt.Errorf("a large raft entry (epoch %d, number %d) has an unexpected header after reassembly: kind %d, epoch %d, number %d",
 			e.epoch, e.number, whole.kind, whole.epoch, whole.number)
 	}
 	if err != nil {

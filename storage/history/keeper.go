@@ -144,7 +144,7 @@ func (k *keeper) EndRound(to int64) {
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
-		a.cfg.Logger.Info("not saving compacted versions to the history, because the cluster does not record the times of revisions yet",
+		a.cfg.Logger.Info("not saving compacted key versions to the history: the cluster does not record revision timestamps yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
 		a.Lost.Add(1)

@@ -134,7 +134,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		err = batch.Commit(engine.Sync)
 	}
 	if err != nil {
-		return fmt.Errorf("history: cannot record which versions were added: %w", err)
+		return fmt.Errorf("history: cannot update the covered revisions and usage counters: %w", err)
 	}
 	a.mu.Lock()
 	a.covered = now

@@ -285,7 +285,7 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 		Dir:   "data", FS: data, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, Routes: routes,
 	})
-	require.ErrorContains(t, err, "only with its own raft groups")
+	require.ErrorContains(t, err, "the raft groups must match the backup's")
 	_, err = data.Stat("data")
 	require.ErrorIs(t, err, os.ErrNotExist)
 }

@@ -212,7 +212,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return d.version.identity, false, nil
 	}
 	if err := want.check(); err != nil {
-		return Identity{}, false, fmt.Errorf("data directory %s is new, and cannot be initialized: %w", d.dir, err)
+		return Identity{}, false, fmt.Errorf("cannot initialize data directory %s: %w", d.dir, err)
 	}
 	if want.Joined {
 		want.Voters = nil // Match decodeVersion, which returns nil for an empty list.
@@ -504,7 +504,7 @@ func (d *DataDir) create(v *versionFile) error {
 	// Check that content decodes back to v. This fails if the member name is too long, or is invalid UTF-8, which
 	// JSON cannot hold.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
-		return fmt.Errorf("the %s file cannot hold the member name %q: use a shorter name in valid UTF-8", versionName, v.identity.Name)
+		return fmt.Errorf("cannot write the %s file: member name %q is too long or is not valid UTF-8", versionName, v.identity.Name)
 	}
 	logs, others := logName, logFilesName
 	if v.format >= group.LogFileFormats {

@@ -87,10 +87,10 @@ func TestDataDir(t *testing.T) {
 	require.Empty(t, d.CreatedBy())
 
 	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
-	require.EqualError(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: the name, cluster ID or member ID is missing")
+	require.EqualError(t, err, "cannot initialize data directory /var/lib/pebbledash: the name, cluster ID or member ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
 	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: `+
-		`the VERSION file cannot hold the member name "caf\xe9": use a shorter name in valid UTF-8`)
+		`cannot write the VERSION file: member name "caf\xe9" is too long or is not valid UTF-8`)
 	id, created, err := d.Bind(testIdentity, "1.2.3")
 	require.NoError(t, err)
 	require.True(t, created)
@@ -324,7 +324,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		require.ErrorContains(t, err, c.want)
 		if id, _ := j.identity(); id.Name != "" {
 			_, _, err = openAndBind(engine.NewMem(), testDir, id)
-			require.ErrorContains(t, err, "data directory /var/lib/pebbledash is new, and cannot be initialized: ")
+			require.ErrorContains(t, err, "cannot initialize data directory /var/lib/pebbledash: ")
 			require.ErrorContains(t, err, c.want)
 		}
 	}

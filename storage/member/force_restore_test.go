@@ -65,7 +65,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 		}
 		_ = lags.Close() // Close only repeats the error from lags.failed.
 	}
-	require.ErrorContains(t, err, "an unfinished restore left its raft groups at different points in time")
+	require.ErrorContains(t, err, "its raft groups stopped at different points in time")
 }
 
 const groupLagged = "a raft group on this member has missed changes, so some keys might never expire and " +

@@ -62,8 +62,8 @@ func (o origin) admit(encoded string) error {
 	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
 		return nil
 	}
-	return fmt.Errorf("the members were created from different data: the connecting member from %s, and the "+
-		"receiving member from %s; restore all members from the same backup or snapshot, with the "+
+	return fmt.Errorf("the members were created from different data: the connecting member was created from %s, but the "+
+		"receiving member was created from %s; restore all members from the same backup or snapshot, with the "+
 		"same --bump-revision", other, o)
 }
 
@@ -120,8 +120,8 @@ func (be *backend) checkRestored(core *replica) error {
 	if err != nil || answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil //nolint:nilerr // If no member answers, the cluster is new.
 	}
-	return fmt.Errorf("member %[1]s cannot rejoin the running cluster: its data was restored again after it had "+
-		"already run in that cluster. To fix this, delete %[2]s, remove the member (etcdctl member remove %[1]s), "+
+	return fmt.Errorf("member %[1]s cannot rejoin the running cluster: it has run there before, but its data "+
+		"was restored again since. To fix this, delete %[2]s, remove the member (etcdctl member remove %[1]s), "+
 		"and add it again. To restore the whole cluster instead, stop all other members first",
 		FormatID(self.ID), be.cfg.Dir)
 }

@@ -145,7 +145,7 @@ func (in *Ingest) add(chunk []byte) error {
 		in.complete = true
 		return nil
 	default:
-		return fmt.Errorf("unknown chunk kind %d; the sender may run a newer version", kind)
+		return fmt.Errorf("unknown chunk kind %d; the sender might be running a newer version", kind)
 	}
 }
 
@@ -401,7 +401,7 @@ func (g GroupID) checkKey(key []byte) error {
 			return fmt.Errorf("row %x has an unexpected version suffix", key)
 		}
 	default:
-		return fmt.Errorf("row %x belongs to an unknown table; the sender may run a newer version", key)
+		return fmt.Errorf("row %x belongs to an unknown table; the sender might be running a newer version", key)
 	}
 	return nil
 }

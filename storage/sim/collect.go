@@ -35,7 +35,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
 		return res, fmt.Errorf("sim: the stream returned %d of %d keys (%d bytes) at revision %d, which does not match "+
-			"what it announced: %+v", n, res.Count, size, res.Revision, *said)
+			"the extent passed to Walk.Begin: %+v", n, res.Count, size, res.Revision, *said)
 	}
 	res.KVs = kvs
 	return res, nil

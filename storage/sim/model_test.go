@@ -120,7 +120,7 @@ func TestReplay(t *testing.T) {
 		}, "answers differ"},
 		{"nobody knows a revision before it is asked for", []*sim.Call{
 			call(0, 1, 2, get("a", 0), at(2)), call(1, 3, 4, put("a", ""), at(2)),
-		}, "had already returned before the write began"},
+		}, "the revision did not advance"},
 		{"a revision is one call's", []*sim.Call{
 			call(0, 1, 3, put("a", ""), at(2)), call(1, 2, 4, put("a", ""), at(2)),
 		}, "have the same revision"},

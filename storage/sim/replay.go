@@ -160,8 +160,8 @@ func (r *Replay) sort() error {
 			continue
 		}
 		if c.Result.Revision == low {
-			return fmt.Errorf("sim: this write returned a revision that another call had already returned before the "+
-				"write began:\n%s\n%s", c, r.bounds.newestBefore(c))
+			return fmt.Errorf("sim: the revision did not advance: this write:\n%s\nreturned the same revision as this earlier call:\n%s",
+				c, r.bounds.newestBefore(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
 			return fmt.Errorf("sim: two changes have the same revision:\n%s\n%s", other, c)
@@ -201,7 +201,7 @@ func (r *Replay) advance() (done bool, err error) {
 	}
 	if c := r.changed[revision]; c != nil {
 		if r.queues[c.Worker][0] != c {
-			return false, fmt.Errorf("sim: calls of one worker are out of order: the first cannot be placed before the second\n%s\n%s",
+			return false, fmt.Errorf("sim: cannot replay these two calls in the order in which their worker made them\n%s\n%s",
 				r.queues[c.Worker][0], c)
 		}
 		if diff := r.try(c); diff != nil {

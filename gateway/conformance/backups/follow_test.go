@@ -263,7 +263,7 @@ func TestLineIsRemoved(t *testing.T) {
 	require.NoError(t, os.Remove(manifests[0]))
 	r.WaitFor(t, mustPut(t, c, "k", "after"))
 	r.Run(t, "verify")
-	require.Contains(t, f.End(t, syscall.SIGTERM), "the repository no longer has a base backup for new changes")
+	require.Contains(t, f.End(t, syscall.SIGTERM), "the base backup is missing from the repository")
 }
 
 // TestFullDisk checks that a follower's lag grows while the repository's disk is full, and that the follower then

@@ -85,7 +85,7 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		}
 	}
 	if len(records[0])+len(records[1]) == 0 {
-		return records, fmt.Errorf("--discovery-srv=%s has no members: %w", cfg.SRV, errors.Join(errs[:]...))
+		return records, fmt.Errorf("--discovery-srv=%s: found no SRV records: %w", cfg.SRV, errors.Join(errs[:]...))
 	}
 	for i, err := range errs {
 		if err == nil {

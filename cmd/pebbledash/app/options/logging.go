@@ -97,7 +97,7 @@ func (o *LoggingOptions) rotation() (*LogRotation, error) {
 	r := &LogRotation{}
 	err := json.Unmarshal([]byte(o.Rotation), r)
 	if err == nil && min(r.MaxMegabytes, r.MaxDays, r.MaxBackups) < 0 {
-		err = errors.New("the values must not be negative")
+		err = errors.New("maxsize, maxage and maxbackups must not be negative")
 	}
 	return r, err
 }

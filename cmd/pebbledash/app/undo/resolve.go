@@ -118,7 +118,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
 		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The API version is not served.
-			return fmt.Errorf("it is stored as %s, which kube-apiserver does not serve", s.old.GetAPIVersion())
+			return fmt.Errorf("kube-apiserver does not serve the stored object's API version, %s", s.old.GetAPIVersion())
 		case apierrors.IsNotFound(err):
 			return errLeaving
 		case err != nil:
