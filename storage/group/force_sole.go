@@ -1,6 +1,7 @@
 package group
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -53,36 +54,47 @@ type Unapplied struct {
 	Effects, Others []byte
 }
 
-// EachUnapplied calls fn for each unapplied entry that would take effect if the whole log were applied. Once it meets a
-// split entry (pieces.go), it skips ahead to the next fence.
+// EachUnapplied calls fn for each unapplied entry that would take effect if the whole log were applied. It follows the
+// rules of applier.add. A split entry is reassembled, and has the index of its last piece.
 //
 // EachUnapplied must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	applied := store.Applied()
-	epoch, number := applied.Epoch, applied.Number
+	epoch, number, pieces := applied.Epoch, applied.Number, slices.Clone(store.Staged())
 	l.mu.Lock()
 	committed, last := l.hard.GetCommit(), l.last
 	l.mu.Unlock()
-	var bad error
-	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
-		if re.GetType() != raftpb.EntryNormal || len(re.GetData()) == 0 {
-			return false
-		}
-		var e entry
-		switch e, bad = decodeEntry(re.GetData()); {
-		case bad != nil:
-			return true
+	visit := func(re *raftpb.Entry) error {
+		e, err := decodeEntry(re.GetData())
+		isPiece := e.kind == KindPiece || e.kind == KindEnd
+		switch {
+		case err != nil:
+			return err
 		case e.kind == KindFence && e.epoch > epoch:
-			epoch, number = e.epoch, 0
-		case e.kind == KindFence, e.kind == KindPiece, e.kind == KindEnd, e.epoch != epoch, e.number != number+1:
-			return false
+			epoch, number, pieces = e.epoch, 0, nil
+		case e.kind == KindFence, e.epoch != epoch, e.number != number+1, isPiece && e.id != uint64(len(pieces)):
+			return nil
+		case e.kind == KindPiece:
+			pieces = append(pieces, bytes.Clone(e.effects))
+			return nil
+		case e.kind == KindEnd:
+			if e, err = joinPieces(append(pieces, e.effects)); err != nil {
+				return err
+			}
+			number, pieces = number+1, nil
 		default:
 			number++
 		}
-		bad = fn(Unapplied{
+		return fn(Unapplied{
 			Index: re.GetIndex(), Epoch: e.epoch, Kind: e.kind, Committed: re.GetIndex() <= committed,
 			Completes: e.id, Effects: e.effects, Others: e.others,
 		})
+	}
+	var bad error
+	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
+		if re.GetType() == raftpb.EntryNormal && len(re.GetData()) > 0 {
+			bad = visit(re)
+		}
 		return bad != nil
 	})
 	return errors.Join(err, bad)

@@ -3,6 +3,7 @@ package group
 import (
 	"testing"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -19,6 +20,7 @@ func TestEachUnapplied(t *testing.T) {
 	defer func() { require.NoError(t, db.Close()) }()
 	store, err := mvcc.Open(db, mvcc.CoreGroup)
 	require.NoError(t, err)
+	long := (&entry{kind: KindCompletion, epoch: 3, number: 2, id: 10, effects: []byte("effects")}).encode()
 	var logged []*raftpb.Entry
 	for i, e := range []entry{
 		{kind: KindFence, epoch: 2},
@@ -29,7 +31,10 @@ func TestEachUnapplied(t *testing.T) {
 		{kind: KindFence, epoch: 2},              // late
 		{kind: KindEffects, epoch: 2, number: 1}, // late
 		{kind: KindCompletion, epoch: 3, number: 1, id: 9},
-		{kind: KindEnd, epoch: 3, number: 2},
+		{kind: KindPiece, epoch: 3, number: 2, effects: s2.Encode(nil, long[:4])},
+		{kind: KindPiece, epoch: 3, number: 2, effects: s2.Encode(nil, long[:4])}, // repeated
+		{kind: KindEnd, epoch: 3, number: 2, id: 1, effects: s2.Encode(nil, long[4:])},
+		{kind: KindEffects, epoch: 3, number: 3},
 	} {
 		logged = append(logged, logEntry(uint64(i+1), 1, 0))
 		logged[i].Data = e.encode()
@@ -48,5 +53,7 @@ func TestEachUnapplied(t *testing.T) {
 		{Index: 2, Epoch: 2, Kind: KindEffects},
 		{Index: 5, Epoch: 3, Kind: KindFence},
 		{Index: 8, Epoch: 3, Kind: KindCompletion, Completes: 9},
+		{Index: 11, Epoch: 3, Kind: KindCompletion, Completes: 10},
+		{Index: 12, Epoch: 3, Kind: KindEffects},
 	}, got)
 }

@@ -84,7 +84,7 @@ func TestPieces(t *testing.T) {
 			runtime.Gosched()
 		}
 		require.Equal(t, []string{"after"}, keysOf(t, other.store))
-		require.Zero(t, other.store.Staged())
+		require.Empty(t, other.store.Staged())
 	}
 	for _, r := range all {
 		r.stop(t)

@@ -189,7 +189,7 @@ func (m *member) openReplicas() {
 		store, err := mvcc.Open(m.state, g)
 		must(err)
 		store.SetLongBytes(m.c.longBytes)
-		m.c.tally.Staged += min(store.Staged(), 1)
+		m.c.tally.Staged += min(len(store.Staged()), 1)
 		log, err := group.OpenLog(m.logs, g)
 		must(err)
 		switch {
@@ -640,7 +640,7 @@ func (o observer) Restoring(floor int64) { o.m.space.RaiseFloor(floor) }
 // Restored implements group.Observer.
 func (o observer) Restored(mvcc.Applied) {
 	o.m.c.tally.Snapshots++
-	o.m.c.tally.Staged += min(o.m.stores[o.place].Staged(), 1)
+	o.m.c.tally.Staged += min(len(o.m.stores[o.place].Staged()), 1)
 	o.m.loadPos(o.place)
 	if o.place != 0 {
 		return

@@ -108,7 +108,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	a.g.cfg.Line.Restored(a.g.cfg.ID, applied)
 	note := appliedNote{term: applied.Term, fence: applied.Epoch, completed: applied.Completed, epoch: applied.Epoch}
 	for {
-		f, ok := a.flight.takeUpTo(applied.Epoch, applied.Number, a.g.cfg.Store.Staged())
+		f, ok := a.flight.takeUpTo(applied.Epoch, applied.Number, len(a.g.cfg.Store.Staged()))
 		if !ok {
 			break
 		}

@@ -235,7 +235,7 @@ func TestStaged(t *testing.T) {
 		require.Equal(t, [][]byte{[]byte("a"), []byte("b"), []byte("c")}, b.Staged())
 		b.Drop()
 		s = openStore(t, db, mvcc.CoreGroup)
-		require.Equal(t, 3, s.Staged())
+		require.Len(t, s.Staged(), 3)
 	}
 	b := s.NewBatch()
 	require.NoError(t, b.Unstage())
@@ -243,5 +243,5 @@ func TestStaged(t *testing.T) {
 	_, err := b.Commit()
 	require.NoError(t, err)
 	require.Len(t, dump(t, db, mvcc.CoreGroup), len(want))
-	require.Zero(t, openStore(t, db, mvcc.CoreGroup).Staged())
+	require.Empty(t, openStore(t, db, mvcc.CoreGroup).Staged())
 }

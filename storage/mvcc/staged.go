@@ -36,9 +36,8 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns how many pieces of an incomplete entry are stored; see [Batch.Stage]. Only the applying goroutine may
-// call it.
-func (s *Store) Staged() int { return len(s.staged) }
+// Staged returns the stored pieces of an incomplete entry; see [Batch.Stage]. Only the applying goroutine may call it.
+func (s *Store) Staged() [][]byte { return s.staged }
 
 // StagedBytes returns the total size of the staged pieces. Any goroutine may call it.
 func (s *Store) StagedBytes() int64 { return s.stagedBytes.Load() }

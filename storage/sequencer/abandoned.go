@@ -27,7 +27,7 @@ type StoredReplica struct {
 // NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
 // proves nothing, because a crash can leave it below acknowledged writes.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint64, newestEpoch uint64, _ error) {
-	s := survey{replicas: replicas, lowestRevision: map[uint64]int64{}}
+	s := survey{replicas: replicas, lowestRevision: map[uint64]int64{}, decidedBy: map[int64]uint64{}}
 	id, others, err := replicas[0].Store.Decision()
 	if err != nil {
 		return nil, 0, err
@@ -35,6 +35,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint6
 	s.decisionID = id
 	if s.decision, err = revisionsByGroup(others); err != nil {
 		return nil, 0, err
+	}
+	for _, revisions := range s.decision {
+		s.noteDecided(id, revisions)
 	}
 	candidates := make([][]loggedWrite, len(replicas))
 	for i, r := range replicas {
@@ -68,6 +71,15 @@ type survey struct {
 	decisionID uint64
 	// decision holds that change's revisions in each group other than core.
 	decision map[mvcc.GroupID][]int64
+	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
+	// decision, and the unapplied completions.
+	decidedBy map[int64]uint64
+}
+
+func (s *survey) noteDecided(id uint64, revisions []int64) {
+	for _, revision := range revisions {
+		s.decidedBy[revision] = id
+	}
 }
 
 // loggedWrite is an unapplied entry that creates revisions.
@@ -87,19 +99,23 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
 	completed := applied.Completed
 	s.newestEpoch = max(s.newestEpoch, applied.Epoch)
-	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) (err error) {
+	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
 		s.newestEpoch = max(s.newestEpoch, e.Epoch)
-		if e.Kind == group.KindCompletion { // Its revisions belong to its decision, which may be from an older epoch.
+		own, err := mvcc.RevisionsOf(e.Effects)
+		if err != nil {
+			return err
+		}
+		// A completion is proposed only after its decision is committed. That decision may be from an older epoch.
+		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
+			s.noteDecided(e.Completes, own)
 			return nil
 		}
 		w := loggedWrite{group: r.Store.Group(), index: e.Index, epoch: e.Epoch, completed: completed}
 		if w.byGroup, err = revisionsByGroup(e.Others); err != nil {
 			return err
 		}
-		if w.byGroup[w.group], err = mvcc.RevisionsOf(e.Effects); err != nil {
-			return err
-		}
+		w.byGroup[w.group] = own
 		for _, revisions := range w.byGroup {
 			w.revisions = append(w.revisions, revisions...)
 		}
@@ -118,31 +134,48 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether the survey proves that w was never committed. It knows three proofs.
+// isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// 1. A newer epoch has used a revision <= highest. But an epoch begins above all committed revisions.
+	// An epoch begins above all committed revisions, so a newer epoch cannot have used a revision <= highest.
 	for epoch, lowest := range s.lowestRevision {
 		if epoch > w.epoch && lowest <= highest {
 			return true, nil
 		}
 	}
-	// 2. The group must still complete core's last decision, which has a revision <= highest. But the revisions in a
-	// group only increase.
+	// A group's revisions only increase. If core's last decision is completed after w, its revisions must be above w's.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
-	// 3. Another group has applied a different change with one of w's revisions. But revisions are unique.
-	for _, r := range s.replicas {
-		applied := r.Store.Applied()
-		_, isPart := w.byGroup[r.Store.Group()]
-		if applied.Epoch <= w.epoch || isPart && applied.Completed >= w.index { // The change may be w's own completion.
-			continue
+	// Revisions are unique, so w cannot share one with another decision. A decision's ID is its index in core's log.
+	for _, revision := range w.revisions {
+		if id, decided := s.decidedBy[revision]; decided && (w.group != mvcc.CoreGroup || id != w.index) {
+			return true, nil
 		}
-		for _, revision := range w.revisions {
-			if found, err := r.Store.HasChange(ctx, revision); found || err != nil {
-				return found, err
-			}
+	}
+	for _, r := range s.replicas {
+		if conflicts, err := w.conflictsWith(ctx, r.Store); conflicts || err != nil {
+			return conflicts, err
+		}
+	}
+	return false, nil
+}
+
+// conflictsWith reports whether another group has applied changes that rule out w.
+func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool, error) {
+	applied := other.Applied()
+	part, isPart := w.byGroup[other.Group()]
+	switch {
+	case applied.Epoch <= w.epoch: // Only a newer epoch reuses revisions.
+		return false, nil
+	case isPart && applied.Completed >= w.index: // The group may have applied its part of w.
+		return false, nil
+	case len(part) > 0 && applied.Revision >= part[0]: // The group has passed its part of w without applying it.
+		return true, nil
+	}
+	for _, revision := range w.revisions {
+		if found, err := other.HasChange(ctx, revision); found || err != nil {
+			return found, err
 		}
 	}
 	return false, nil

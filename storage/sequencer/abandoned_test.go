@@ -72,6 +72,7 @@ func TestFindAbandoned(t *testing.T) {
 		return group.Unapplied{Kind: group.KindCompletion, Epoch: epoch, Completes: id, Effects: putsAt(revision)}
 	}
 	logOf := func(entries ...group.Unapplied) stored { return stored{epoch: 2, log: entries} }
+	elsewhere := encodeEffects([]evaluate.GroupEffects{{Group: podsID + 1, Effects: putsAt(11)}})
 	committed := write(2, 11)
 	committed.Committed = true
 
@@ -80,20 +81,23 @@ func TestFindAbandoned(t *testing.T) {
 		// want holds the first abandoned index in core and in pods.
 		want [2]uint64
 	}{
-		"one epoch":                     {core: logOf(write(2, 11)), pods: logOf(write(2, 10), write(2, 12))},
-		"a newer epoch in a log":        {core: logOf(write(3, 13)), pods: logOf(write(2, 10), write(2, 12))},
-		"a newer epoch in a state":      {core: stored{epoch: 3, revisions: []int64{11, 13}}, pods: logOf(write(2, 10), write(2, 12))},
-		"a write without a revision":    {core: logOf(write(3, 11)), pods: logOf(write(2))},
-		"a committed write":             {core: logOf(write(3, 11)), pods: logOf(committed)},
-		"a decision that is due":        {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10))},
-		"a completed decision":          {core: stored{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
-		"a late completion in a log":    {core: logOf(decision(2, 11), write(2, 12)), pods: logOf(completion(3, 100, 11))},
-		"a late completion in a state":  {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{11}}},
-		"reused in a log":               {core: logOf(write(3, 12)), pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
-		"reused by a logged decision":   {core: logOf(decision(3, 11)), pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
-		"reused by an applied decision": {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
-		"reused in a state":             {core: stored{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
-		"an abandoned decision":         {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
+		"one epoch":                      {core: logOf(write(2, 11)), pods: logOf(write(2, 10), write(2, 12))},
+		"a newer epoch in a log":         {core: logOf(write(3, 13)), pods: logOf(write(2, 10), write(2, 12))},
+		"a newer epoch in a state":       {core: stored{epoch: 3, revisions: []int64{11, 13}}, pods: logOf(write(2, 10), write(2, 12))},
+		"a write without a revision":     {core: logOf(write(3, 11)), pods: logOf(write(2))},
+		"a committed write":              {core: logOf(write(3, 11)), pods: logOf(committed)},
+		"a decision that is due":         {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10))},
+		"a completed decision":           {core: stored{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
+		"a late completion in a log":     {core: logOf(decision(2, 11), write(2, 12)), pods: logOf(completion(3, 100, 11))},
+		"a late completion in a state":   {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{11}}},
+		"reused in a log":                {core: logOf(write(3, 12)), pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
+		"reused by a logged decision":    {core: logOf(decision(3, 11)), pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
+		"reused by an applied decision":  {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
+		"reused in a state":              {core: stored{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
+		"reused by a decision elsewhere": {core: stored{epoch: 3, decision: elsewhere}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
+		"reused by a completion":         {core: logOf(write(2, 10), write(2, 11)), pods: logOf(completion(3, 200, 11)), want: [2]uint64{101, 0}},
+		"a decision that is passed over": {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{12}}, want: [2]uint64{101, 0}},
+		"an abandoned decision":          {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db, err := engine.Open(engine.Config{
