@@ -131,11 +131,11 @@ func (s *Server) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a long list holds a processor (see admission.Visit.AcquireProcessor).
+// cpuShare tracks whether a long list request holds a processor, that is, permission to use a CPU. Long lists share
+// half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list holds no processor. Only long lists take one, so it is always set for a short
-	// list.
+	// noProcessor is set while the list holds no processor. A short list never takes one.
 	noProcessor bool
 }
 
@@ -162,8 +162,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 // waitForProcessor blocks until a long list request may use the CPU. Only a limited number of long lists run at once
 // (see [admission.Visit.AcquireProcessor]).
 func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for the quorum before it takes a processor. Otherwise, during a loss of quorum, it
-	// would hold one of the few shared processors and block serializable lists.
+	// A linearizable list waits for a quorum before it calls AcquireProcessor. Otherwise, during a loss of quorum, it
+	// would occupy one of the few CPU slots that long lists share, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

@@ -99,7 +99,7 @@ func (c *asyncCall) decode() bool {
 	}
 }
 
-// enqueue makes the call wait for a seat.
+// enqueue queues the call until the admission limiter lets it run.
 func (c *asyncCall) enqueue() {
 	s := c.server
 	s.trace(c.ctx).Mark(tracing.Queued)

@@ -125,7 +125,8 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// TracesPerMillion is the sampling rate for calls that arrive without a trace context.
 	TracesPerMillion int32
-	// Routes determines which resources have their own request counters.
+	// Routes maps keys to raft groups. The gateway uses it for quotas and alarms, and to decide which resources have
+	// their own request counters.
 	Routes *route.Table
 
 	// ExtensiveMetrics adds histograms of the time that calls take.

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// maxHold limits how long a list keeps its seats while its answer is sent. Without the limit, a client that stops
-// reading would block other clients.
+// maxHold limits how long a list keeps its seats (its share of the concurrency limit) while its answer is sent. Without
+// maxHold, a client that stops reading would block other clients.
 const maxHold = 10 * time.Second
 
 // heldVisit is an admission.Visit that any of several goroutines may end.
@@ -59,8 +59,9 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool detects that gRPC has sent an answer. holdUntilSent appends an empty buffer from this pool to the answer.
-// gRPC calls Put on that buffer after sending, and Put releases the answer's admission seats.
+// markPool is a buffer pool that detects when gRPC has sent an answer. [holdUntilSent] appends an empty buffer to the
+// answer, and gRPC returns that buffer to this pool after sending it. Put then releases the request's seats (its share
+// of the concurrency limit).
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

@@ -173,7 +173,7 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// appendSuffix appends the fields that follow the padding.
+// appendSuffix appends the last fields of the response. They come after the padding (see [appendPadding]).
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
 		// Write Count even though protobuf normally omits a zero. The padding consists of dummy Count fields, and the

@@ -166,8 +166,8 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
 // it sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// All changes of a nested transaction have the same owner (top-level operation), so they are not compared with each
-	// other here. That is safe: each of its branches has already been checked, and only one branch runs.
+	// The changes within one nested transaction are not compared with each other here, because they have the same owner
+	// (top-level operation). They cannot conflict: changesOf has already checked each branch, and only one branch runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 

@@ -44,8 +44,8 @@ type watchServer struct {
 	pb.UnsafeWatchServer
 	interval                  time.Duration
 	receiveFailed, sendFailed prometheus.Counter
-	// largeResponse is a semaphore of size one. The stream that holds it may assemble a large response in memory
-	// without first measuring the response's size (watch_large.go).
+	// largeResponse is a semaphore of size one. A stream must hold it to assemble a large response in memory without
+	// measuring the response first (see watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a semaphore that limits the memory of large responses. Before a stream assembles such a
 	// response in memory, it measures the response and acquires that many bytes.

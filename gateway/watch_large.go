@@ -32,7 +32,7 @@ import (
 // In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
 
 const (
-	// responseBufferBytes is the size of the parts of an assembled response.
+	// responseBufferBytes is the minimum size of each buffer into which a [wholeResponse] is encoded.
 	responseBufferBytes = 1 << 20
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +

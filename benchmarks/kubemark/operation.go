@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the count at -failed. settleFailures later adds the new total, which leaves only the failures since the
-	// step began.
+	// Start the count at -failed. settleFailures later adds the new total, so only the failures since the step began
+	// remain.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -35,7 +35,7 @@ type call struct {
 	key   []byte
 	// list is set if the request is a list.
 	list *pb.RangeRequest
-	// txn is set if the request is a transaction that contains lists.
+	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest
 }
 

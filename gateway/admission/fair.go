@@ -69,7 +69,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual time at which the most recent request was dispatched.
+	// now is the virtual clock. Dispatching a request advances it to queue.start of that request's queue, or to latest
+	// if no other request is waiting.
 	now time.Duration
 	// latest is an upper bound on queue.start for all queues.
 	latest time.Duration
@@ -128,7 +129,8 @@ func (f *fairQueues) first() *waiter {
 	return first
 }
 
-// dispatch removes w, the next request, from its queue, and charges the queue for it.
+// dispatch removes w, the next request to run, from its queue. It charges the queue for w's estimated cost: the number
+// of seats times the expected duration.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
 	f.now = max(f.now, q.start)

@@ -18,16 +18,18 @@ const (
 	reservedBytes = 16 << 20
 )
 
-// A gate has a number of seats, and fair queues for them.
+// A gate limits how many requests run at once. It has a fixed number of seats, and each running request takes one or
+// more of them.
 //
-// If seats are free and no request is waiting, a new request bypasses the queues: it enters with one atomic
-// operation on gate.state. Otherwise the request waits in a queue until finished requests pass their seats to
-// it. gate.state is the only record of the seats in use, and it also counts the waiting requests:
+// If seats are free and no request is waiting, a new request enters with one atomic operation on gate.state. Otherwise
+// the request waits in a fair queue until finished requests pass their seats to it.
 //
-//  1. While that count is above zero, no request bypasses the queues.
-//  2. A waiting request takes its seats and decrements that count in a single step.
-//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are waiting.
-//     So no seat stays empty if the next request fits.
+// gate.state is the only record of the seats in use. It also counts the waiting requests. These rules hold:
+//
+//  1. While any request is waiting, no request bypasses the queues.
+//  2. A waiting request takes its seats and decrements the waiting count in a single step.
+//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are
+//     waiting. So no seat stays empty if the next request fits.
 type gate struct {
 	name  string
 	limit int64
@@ -111,14 +113,15 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is a hash of resource and client. It selects the request's queues. The debug page shows resource and client.
+	// flow is a hash of resource and client. It selects the queues in which the request can wait. resource and client
+	// themselves are kept for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. If a limit is exceeded, it refuses the request and
-// returns the reason. A result of admitted means only that the request was not refused: it may still be waiting.
+// enqueue queues a request, and adds its size to waitingBytes. It returns admitted if the request was queued, even if
+// the request must still wait for its seats. If a limit is exceeded, it refuses the request and returns the reason.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()
@@ -167,8 +170,8 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked decrements the count of waiting requests. It then tries to seat the next requests, which may need fewer
-// seats than the request that gave up.
+// giveUpLocked records that a request has stopped waiting. It then tries to admit the next waiting requests, because
+// they may need fewer seats than the one that left.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the admission of the requests in h. Each request goes on to its next [gate], if any. Once a request is
-// admitted or refused, Notify passes its ticket to the callback of Ticket.Enqueue.
+// Notify resumes the admission of the requests in h. Each request moves on to its next concurrency limit ([gate]), if
+// any. Once a request is admitted or refused, Notify passes its ticket to the callback given to [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that frees seats advances the
-// waiting tickets (see Handoff). For a blocking wait, use Visit.Wait.
+// A Ticket lets a request wait for seats (its share of a concurrency limit) without blocking a goroutine. The goroutine
+// that frees seats also notifies the tickets that receive them (see [Handoff]). For a blocking wait, use [Visit.Wait].
 type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
@@ -119,8 +119,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// If the gate has already given the request its seats, dequeue returns false. In that case the ticket is in a
-	// Handoff, and Ticket.onSeated will release the seats.
+	// dequeue returns false if the gate has already given the request its seats. The ticket is then in a [Handoff], and
+	// Ticket.onSeated will release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

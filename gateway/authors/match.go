@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests that address the key's whole collection. Check err only after the matching: a proven
-	// author (certainMatch) is a valid result even if this lookup fails.
+	// Also find the requests for the key's whole collection. A failure here does not invalidate a proven author
+	// (certainMatch), so err is checked only after the matching.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -184,15 +184,15 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// A write that only removes fields adds no entry to managedFields, and the client may have forged the
-		// existing entries. So r may be the author even though its field manager does not match.
+		// r may be the author even though its field manager does not match. A write that only removes fields adds no
+		// managedFields entry, and the client may have forged the existing entries.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
 		return noMatch
 	case !c.managedFieldsConfirm(r):
-		// A patch that changes nothing also returns the current version, so a matching revision does not prove
-		// authorship.
+		// A matching revision does not prove that r wrote this version. r may be a patch that changed nothing, and such
+		// a patch returns the existing version.
 		return min(c.matchRevision(r), maybeMatch)
 	}
 	return c.matchRevision(r)
@@ -243,7 +243,7 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		return min(c.matchRevision(r), maybeMatch) // It is unknown whether the change marked the object for deletion.
+		return min(c.matchRevision(r), maybeMatch) // A version is missing, so the change may have set the deletion mark.
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
 		// only the status may come from this request.

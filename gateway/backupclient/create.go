@@ -54,7 +54,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	cfg.AllowNoQuorum = c.onBegin == nil // A Follower needs a quorum; see isFatal.
+	cfg.AllowNoQuorum = c.onBegin == nil // "backup follow" needs a quorum; see isFatal.
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
 		c.acceptsSuspect = true // No other member can serve, and damaged data is better than none.
@@ -79,7 +79,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip marks the newest stored revision of the previous backup's [backup.Line]. It is zero if there is none.
+	// tip marks the newest stored revision in the previous backup's [backup.Line] (an unbroken history of the cluster).
+	// It is zero if there is none.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -118,12 +119,12 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// Errors are fatal only for a [Follower], the only caller that sets c.onBegin. "backup create" falls back to a full
-	// backup instead.
+	// An error is fatal only for a [Follower], the only caller that sets c.onBegin. "backup create" falls back to a
+	// full backup instead.
 	//
 	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup, but that backup would begin a new [backup.Line]. A Follower must not begin a new line unless the
-	// cluster's history has diverged.
+	// full backup. But the repository would record that backup as the start of a separate history, a new [backup.Line].
+	// A Follower must start a new Line only if the cluster's history has really diverged.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -188,8 +189,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments (stored change sets) in this line. If so, use the line only if the
-		// member's history continues from the last segment. Otherwise try the next name.
+		// A failed backup may have left segments (files of changes) under this line name. If so, use the name only if
+		// the member's history continues from the last segment. Otherwise try the next name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -18,9 +18,12 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time from one backup to the next unscheduled backup, in multiples of Interval. An
-	// unscheduled backup is taken when a compaction leaves a gap in the segments. A client that keeps compacting at the
-	// newest revision causes a gap in every Interval. Without this limit, each of those gaps would cause a backup.
+	// minSpacing is the minimum time from the start of a successful backup to the next unscheduled backup, in multiples
+	// of FollowConfig.Interval.
+	//
+	// An unscheduled backup is needed when a compaction leaves a gap in the segments (the changes stored between
+	// backups). Without the limit, a client that keeps compacting at the newest revision would cause a backup in every
+	// Interval.
 	minSpacing = 5
 )
 
@@ -225,8 +228,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start following changes from the backup's revision now. By the time the backup finishes, that revision might be
-	// compacted.
+	// Start following changes now, from the backup's revision. If the follower waited for the backup to finish, the
+	// cluster could compact that revision first.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

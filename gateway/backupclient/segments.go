@@ -30,7 +30,8 @@ const (
 	stepsPerCheck = 30
 )
 
-// segmenter writes segments to the repository on behalf of a Follower.
+// A segmenter writes [backup.Segment] files to the repository for a [Follower]. Segments hold the changes made between
+// backups.
 type segmenter struct {
 	*Follower
 	repository *backup.Repository
@@ -143,7 +144,7 @@ func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from || s.baseID != baseID: // Meanwhile a backup started a new backup.Line, or one finished.
+	case s.next != from || s.baseID != baseID: // A concurrent backup has made this check obsolete.
 	case other >= 0:
 		s.baseID = c.Backups[other].ID
 	default:

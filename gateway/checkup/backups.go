@@ -12,7 +12,7 @@ const (
 	followPause = 5 * time.Minute
 )
 
-// backups sets c.LastBackup and c.Followed, and returns a finding if the next backup is late.
+// backups returns a finding if the next backup is late. It also sets [Cluster.LastBackup] and [Cluster.Followed].
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time

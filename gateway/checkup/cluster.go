@@ -112,7 +112,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		one.addFindings()
 		c.add(one)
 	}
-	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" < "warn"
+	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" sorts before "warn"
 	return c
 }
 

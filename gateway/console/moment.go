@@ -97,12 +97,11 @@ func (c *console) parsePageMoment(r *http.Request, action string, fields ...fiel
 // isNow reports whether the page shows the present.
 func (t *pageMoment) isNow() bool { return t.At == "" }
 
-// pin updates t from the head of a history response. It pins t to the revision h.From, so that later reads
-// see the same revision.
+// pin fixes t at the revision that a history response reports (h.From), so that later reads see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never clear t.Lacks. Only the first read asks by time, so only it can detect that the time is older than the
-	// history. Later reads ask for the pinned revision.
+	// Never clear t.Lacks. Only a page's first read asks by time, so only it can detect that the history does not reach
+	// back that far. Later reads ask for the pinned revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -191,9 +191,9 @@ type groupState struct {
 	Bytes   int64 `json:"bytes"`
 }
 
-// level is the state of a priority level.
+// level describes the current load of one priority level in admission control.
 type level struct {
-	Seats   float64 `json:"seats"` // maximum number of seats
+	Seats   float64 `json:"seats"` // concurrency limit; see package admission
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
 	// Who names the resource with the most waiting requests. It is empty if no request is waiting.

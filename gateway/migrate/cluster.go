@@ -99,8 +99,8 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 }
 
 const (
-	// connectLimit is how long a connection attempt may take while other URLs are still untried. It is shorter than
-	// gRPC's default of 20 s, because the cluster's clients are stopped while Finish runs.
+	// connectLimit is the timeout for connecting to a URL, unless it is the last one to try. It is shorter than gRPC's
+	// default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the attempt fails.
 	maxTimeouts = 6

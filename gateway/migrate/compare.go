@@ -58,7 +58,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 // sameCompaction reports whether two compacted revisions are equal. All values up to 1 mean that nothing is compacted.
 func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
-// hashSnapshot hashes a new snapshot of the source in the way that the destination hashes its data.
+// hashSnapshot downloads a new snapshot from the source, and returns its hash at the given revision. The hash is
+// comparable to the result of the destination's HashKV.
 func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
 	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()

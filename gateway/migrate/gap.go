@@ -104,7 +104,7 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the gap's generated deletions to the batch, up to but not including the given revision. Call it before
+// advance adds generated deletions (see [gap]) to the batch, up to but not including the given revision. Call it before
 // adding that revision's changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {

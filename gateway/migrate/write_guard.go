@@ -119,7 +119,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r == nil // A lease with a TTL of 0 is still alive: it has less than a second left.
+		leaseEnded[id] = r == nil // Only a missing lease has ended. A TTL of 0 means under a second left.
 	}
 	return leaseEnded[id], nil
 }

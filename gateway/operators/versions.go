@@ -42,7 +42,8 @@ const (
 	// scanBytes limits the bytes that are read for one page. The page ends early at this limit. Objects that the
 	// label selector rejects also count toward it.
 	scanBytes = 64 << 20
-	// fewVersions is the largest page limit for which the history is read in small batches.
+	// fewVersions defines a small page. If a request asks for at most this many versions, the history is read in small
+	// batches.
 	fewVersions = 20
 )
 
@@ -350,9 +351,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// Ignore h.Since if it describes only one resource but the query spans all resources (it has no path).
-			// h.Partly means that the history does not cover rest.Key. h.Since then applies only to that key's
-			// resource.
+			// Do not report one resource's h.Since for a query over all resources (an empty q.path). h.Partly means
+			// that the history does not cover rest.Key. h.Since then applies only to that key's resource.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -87,8 +87,8 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains all of m.missingWords. The value must
-// come from objects.Decompress.
+// matches reports whether a value satisfies the label selector and contains every search word that its key lacks
+// (m.missingWords). A Secret's value never matches a word. The value must come from objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {

@@ -75,7 +75,8 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget is the budget that the call is charged to or waits for, if any.
+	// budget limits the memory of unread answers on the connection (see [budget]). It is set if the call counts against
+	// that limit or waits for room under it.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element

@@ -122,7 +122,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The client canceled an unsent call. Allow that once per stream.
+	if stream > c.lastID { // The client reset an unopened stream. Allow that once per stream.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

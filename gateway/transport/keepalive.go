@@ -66,12 +66,13 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of a probe. A probe is a ping that grpc-go uses to size its flow-control windows. grpc-go
-// sends a probe whenever it receives data and has no probe outstanding. If 42 KiB arrive before the probe's ack,
-// grpc-go widens its windows.
+// windowProbe is the payload of a probe, the ping that a grpc-go client uses to size its flow-control windows. The
+// client sends a probe whenever it receives data and has no probe outstanding. It widens its windows if it receives 42
+// KiB before the probe's ack.
 //
-// The server delays the ack until it has sent probeBytes of output since the previous probe's ack, or until the next
-// tick. With immediate acks, every small response would trigger a new probe and double the wake-ups on both sides.
+// If the server acked each probe at once, every small response would trigger a new probe. That would double the
+// wake-ups on both sides. So the server delays the ack until it has sent probeBytes since the previous probe's ack, or
+// until the next [conn.tick].
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -111,8 +112,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has stopped reading. That does not always block a write. The connection can
-	// also be stuck waiting for the socket's send queue to drain, before it sends more data or finishes closing.
+	// Close the connection if the client has stopped reading. Such a client does not always block a write. The server
+	// can also be stuck waiting for the socket's send queue to drain, before it sends more data or finishes closing.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

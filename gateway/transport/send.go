@@ -109,7 +109,7 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.scheduleSendLocked(s)
 }
 
-// scheduleSendLocked adds a call to c.line if it has queued data and its stream's window is open.
+// scheduleSendLocked adds s to the calls that take turns to send, if s has queued data and its stream's window is open.
 func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
 		s.lineElem = c.line.PushBack(s)

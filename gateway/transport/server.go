@@ -99,7 +99,7 @@ func or[T comparable](field *T, value T) {
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
 // need.
 type Server struct {
-	// maxCorkDelay is a copy of the constant of that name. Tests override it.
+	// maxCorkDelay defaults to the constant of the same name. Tests override it.
 	maxCorkDelay time.Duration
 
 	cfg Config

@@ -3,7 +3,7 @@ package transport
 import "context"
 
 // shortTimeoutDivisor shortens the write timeout when memory is scarce. A stalled call is then reset after
-// Config.WriteTimeout / shortTimeoutDivisor, but no sooner than uploadStallTicks.
+// Config.WriteTimeout / shortTimeoutDivisor or after uploadStallTicks ticks, whichever is longer.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -43,8 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns how many of the call's queued bytes count against maxUnreadBytes, the memory limit that
-// all streams and LongMessages share. It returns 0 if the call is charged to a budget instead.
+// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge, or 0 if the call has a [budget]. A
+// connection's streams and LongMessages have no budget. They share one limit instead, maxUnreadBytes.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -55,7 +55,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.lineElem != nil { // The call only awaits its turn to send, so use the connection's progress.
+	if s.lineElem != nil { // The call awaits its turn to send, so use the connection's progress.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {

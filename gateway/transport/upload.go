@@ -182,7 +182,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 // flow-control window needs an upload turn: permission to send the rest of its data. maxUploads and maxUploadBytes
 // limit the calls that have a turn at the same time. Further calls wait in order.
 type uploads struct {
-	// active counts the calls that have a turn. bytes is the sum of their uploadBytes.
+	// active counts the calls that have permission to upload. bytes is the total announced length of their requests.
 	active, bytes int
 	waiting       list.List // of *Call
 }

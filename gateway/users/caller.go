@@ -79,8 +79,10 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck checks the rule again if the users have changed on this member since the caller was identified. A request
-// that waits after its first check must call Recheck before it sends data, because that data may be newer than c.State.
+// Recheck repeats a permission check if the users have changed on this member since the caller was identified.
+//
+// A request that waits after its first check must call Recheck before it sends data. That data may be newer than
+// c.State, the state that the request was checked against.
 //
 // Recheck does not verify the caller's token again, so a long request may outlive its token.
 func (c Caller) Recheck(may Rule) error {
@@ -105,7 +107,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member has applied its first user or role since the caller was identified.
+// PredatesUsers reports whether the caller was identified before this member had any users or roles, and some have been
+// added since.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

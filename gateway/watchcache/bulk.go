@@ -104,8 +104,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked stops the delivery of events to every watched key range ([span]) that overlaps the bulk delete b. The
-// watchers of those ranges must catch up by themselves, because the hub has not loaded b's events yet.
+// endBulkLocked ends every [span] (a watched key range) that overlaps the bulk delete b. The hub has not loaded b's
+// events yet, so it cannot deliver them. The watchers of those spans must catch up by themselves.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {

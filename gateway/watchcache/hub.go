@@ -168,8 +168,9 @@ type Hub struct {
 	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set while the hub has appended events to the watched ranges, but has not finished waking the watchers'
-	// streams. [Hub.advance] sets it, and [Hub.wakeStreams] clears it. Hub.fanned must not advance while it is set.
+	// passing is set while the hub may have watchers left to wake. [Hub.advance] sets it, and [Hub.wakeStreams] clears
+	// it. Hub.fanned must not advance meanwhile, because it promises that the watchers are already queued on their
+	// streams.
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -488,13 +489,13 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the threshold for the streams' OnFanOut callbacks. They run only if [Hub.pass] is about to wake at least
-// this many watchers. The callbacks let streams combine their responses into fewer socket writes. With fewer watchers,
-// combining is not worth its cost.
+// minFanOut is the minimum number of watchers to wake for which [Hub.pass] calls the streams' OnFanOut callbacks. The
+// callbacks let streams combine their responses into fewer socket writes. With fewer watchers, combining is not worth
+// its cost.
 const minFanOut = 8
 
-// announce calls the OnFanOut callback of each stream that is about to be woken. It does nothing if the pass wakes
-// fewer than minFanOut watchers.
+// announce calls the [Stream.OnFanOut] callback of each stream that is about to be woken. It does nothing if [Hub.pass]
+// is about to wake fewer than minFanOut watchers.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.wakeUps {
@@ -521,7 +522,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // Flush earlier events before the bulk delete ends any span.
+				break // Flush first: a bulk delete stops delivery to the spans it overlaps.
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}

@@ -25,8 +25,8 @@ const (
 	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
 	// belong to no resource.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. Clients choose the path, and no memory limit includes
-	// its size.
+	// maxPathBytes limits the length of a cached resource's path. Clients choose the path, and no other memory limit
+	// covers it.
 	maxPathBytes = 1024
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.
@@ -240,10 +240,10 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2/len(all).
+		// Halve every history that is larger than an equal share of limit/2.
 		//
-		// Each round frees about limit/4 or more, which keeps rounds rare. Proof: the total exceeds limit, and the
-		// smaller histories add up to at most limit/2. So the larger ones hold at least limit/2.
+		// The other histories add up to at most limit/2, and the total exceeds limit. So the halved histories held at
+		// least limit/2, and each round frees about limit/4 or more. That keeps rounds rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {

@@ -29,7 +29,8 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read the whole log.
 	idle []*Watcher
-	// round is the number of times that takeIdleLocked has emptied span.idle.
+	// round is incremented each time that takeIdleLocked empties the idle list. A watcher from an earlier round is no
+	// longer in the list.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int

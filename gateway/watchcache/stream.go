@@ -40,7 +40,8 @@ type Watcher struct {
 	next int64
 	// lastDelivered is the revision of the last delivery. Only Watcher.check uses it.
 	lastDelivered int64
-	// span is nil while the watcher is behind and has to catch up.
+	// span is the watched key or range, with its log of recent events (see [span]). It is nil while the watcher is
+	// behind and has to catch up.
 	span *span
 	// started is set once the watcher's start revision has been accepted as not compacted.
 	started bool

@@ -117,7 +117,8 @@ type window struct {
 	// recent is a soft size limit that scales with the store's size. Unlike maxBytes, it evicts only events that the
 	// [Hub] has already fanned out to the watchers.
 	recent *recentLimit
-	// fanned points to Hub.fanned. The hub has read all events up to that revision.
+	// fanned points to [Hub.fanned], the revision up to which the hub has read all events and passed them on to its
+	// watchers.
 	fanned *atomic.Int64
 	// bytes and events count the window's contents. The publisher writes them.
 	bytes, events atomic.Int64

@@ -37,7 +37,7 @@ func escape(s string, allowed []string) string {
 		if invalid || r < ' ' {
 			out = append(out, strings.Trim(strconv.Quote(s[i:copied]), `"`)...)
 		} else {
-			out = fmt.Appendf(out, `\u%04x`, r) // encoding/json does not escape these characters, and JSON has no \x.
+			out = fmt.Appendf(out, `\u%04x`, r) // Use \u, not \x, so that JSON text stays valid.
 		}
 	}
 	if copied == 0 {

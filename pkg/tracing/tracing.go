@@ -42,8 +42,8 @@ const (
 	ReadPointRequested
 	// ReadPointReceived is when the sequencer's answer, the read point, arrives.
 	ReadPointReceived
-	// Ready is when this member has caught up with the revision that a request needs. For a read, that is the read
-	// point. For a forwarded request, it is the revision in the answer.
+	// Ready is when this member has applied the revision that a request waits for. A read waits for its read point (see
+	// ReadPointReceived). A forwarded write waits for the revision in the sequencer's answer.
 	Ready
 	Reading
 	Read

@@ -15,8 +15,8 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is how many entries trimOutbox keeps if it cannot tell their age. The outbox holds requests for
-	// the other members to copy.
+	// undatedEntries is the number of entries that trimOutbox keeps if it cannot tell their age. The entries are in the
+	// outbox, the table from which the other members copy this member's audited requests.
 	undatedEntries = 100
 )
 
@@ -33,8 +33,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes each request that is older than the start of its key's history. If the log is then still too
-// large, trim deletes the oldest requests until the log fits.
+// trim deletes the requests that predate the retained history of their keys (see [Config.Horizon]). If the log still
+// exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()

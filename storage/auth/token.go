@@ -175,7 +175,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Accept versionOwn even while this member still issues versionShared tokens.
+		return true // Another member may start issuing these tokens before this one does.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

@@ -30,7 +30,7 @@ type Catalog struct {
 	Lines []*Line
 
 	repository *Repository
-	// orphans holds the segments whose Line has no backup left.
+	// orphans holds the segments (files of changes) that belong to a [Line] with no backups left.
 	orphans []Segment
 	// vanishedErr is set if a manifest was listed, but was missing when it was read.
 	vanishedErr error
@@ -127,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. If s is a segment, it can overlap several spans, because a backup
-		// taken in the middle of the segment may have started a new span.
+		// Merge all spans that s overlaps. A segment covers a range of revisions, so it can overlap several spans. For
+		// example, a backup taken within that range sorts before the segment, and may have started a span of its own.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -164,15 +164,16 @@ type Hole struct {
 	Bridged bool
 }
 
-// HoleAfter returns the hole that follows one of the line's spans, or nil.
+// HoleAfter returns the [Hole], a range of missing revisions, that follows span. It returns nil if there is none. span
+// must be one of l's spans.
 func (l *Line) HoleAfter(span Span) *Hole {
 	h, segments := &Hole{From: span.To}, l.Segments
 	upTo := func(rev int64) int {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Consider only the segments that end before the next backup's revision. A gap before a later segment does not
-		// show that changes were lost, because Prune may have left that gap.
+		// Ignore the segments that end at or after the next backup's revision. Prune may have removed the segments
+		// before them, so a gap there does not mean that changes were lost.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

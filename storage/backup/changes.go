@@ -51,9 +51,11 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has removed some of the changes, so deletions may be missing from the set. To
-	// compensate, the set lists the older versions that still exist, and a restore drops all other older versions. A
-	// set with a gap can restore only its last revision, To.
+	// Gap is true if a compaction has removed some of the changes, so deletions may be missing from the set. Such a set
+	// can restore only its last revision, To.
+	//
+	// To make up for the missing deletions, the set also lists which versions up to After still exist. A restore drops
+	// every version up to After that is not listed.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.
@@ -132,8 +134,10 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the version at revision rev still exists. rev is at or before ChangesHead.After. Only a change
-// set with a gap lists such older versions (see [ChangesHead.Gap]).
+// AddKept records that a version from before the change set still exists, so that a restore keeps it. rev is the
+// version's revision, and is at or below ChangesHead.After. AddKept is used only if a compaction has removed some of
+// the set's changes (see [ChangesHead.Gap]).
+//
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	w.revision(rev)

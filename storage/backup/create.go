@@ -186,7 +186,7 @@ func (w *summedWriter) Write(p []byte) (int, error) {
 
 func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 
-// maxIncrements is the maximum number of increments in one backup.
+// maxIncrements limits the number of incremental backups on top of one full backup.
 const maxIncrements = 500
 
 // CanExtend reports whether the new backup may be an increment on top of c.Previous. It returns false if a file of
@@ -252,9 +252,9 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another backup was added after c.Previous. A Prune may still be running, and it only guarantees to keep
-	// the files of the newest backup that it has seen. If that backup is not c.Previous, the Prune may remove files
-	// that m shares with c.Previous.
+	// Fail if another backup was added after c.Previous. A Prune may still be running, and it is only guaranteed to
+	// keep the newest backup that it saw. If that is the other backup, the Prune could remove the files that m shares
+	// with c.Previous.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

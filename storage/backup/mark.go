@@ -15,7 +15,7 @@ type Mark struct {
 	Revision int64 `json:"revision"`
 	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.
 	Sum uint32 `json:"sum"`
-	// Lineage is created and checked by members. It is opaque to clients.
+	// Lineage identifies the cluster's history. Members create and check it. Clients treat it as opaque.
 	Lineage string `json:"lineage"`
 }
 

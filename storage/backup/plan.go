@@ -131,11 +131,11 @@ func (l *Line) end() lineEnd {
 // isBehind reports whether e and other belong to the same cluster, and e is the older state.
 // REQUIRES: the [Line] of e comes after the Line of other in Catalog.Lines.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// e must be older by both revision and time. A lower revision alone proves nothing, because a restore also lowers a
-	// cluster's revision.
+	// A lower revision does not prove that e is older, because restoring a cluster also lowers its revision. So e must
+	// have an earlier time too.
 	//
-	// Ignore the time if e is an Unconfirmed backup with no segments after it. Even a recent backup of that kind may
-	// hold stale data.
+	// The exception is an Unconfirmed backup with no segments after it. Such a backup can hold stale data even if it is
+	// recent, so its time is ignored.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -205,8 +205,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for detecting a clock jump. Two consecutive backups or segments must be more than minJump
-// apart to count as a jump.
+// minJump is the threshold for detecting a clock jump. An interval of at most minJump between two consecutive backups
+// or segments never counts as a jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the clock jumped past time t between steps i and i+1.
@@ -253,7 +253,8 @@ func (span *Span) segmentAfter(i int) *Segment {
 	return nil
 }
 
-// plan returns the plan for a revision between steps[last] and the next step.
+// plan returns the [Plan] that restores revision rev. rev must lie between the revisions of span.steps[last] and the
+// next step. A step is a backup or a segment.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

@@ -117,8 +117,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// An unreadable manifest may be intact, and only need another encryption key or a newer release. Its backup's
-		// time is unknown, so the rule might select that backup. Refuse to prune unless both conditions hold:
+		// An unreadable manifest may still be intact: it may need another encryption key or a newer release. The time
+		// of its backup is unknown, so Prune cannot tell whether a time-based rule would keep that backup. Refuse to
+		// prune unless both conditions hold:
 		//   - The rule keeps backups by count alone: it sets only Last.
 		//   - At least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
@@ -146,8 +147,8 @@ func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// restore replays only the segments that follow a backup, and any future backup will be newer than the orphans.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup that is kept together with its segments. A restore replays only the segments after its
-		// backup, so the earlier segments are unneeded.
+		// A restore replays only the segments that follow its backup. So find the oldest backup whose later segments
+		// must be kept. All segments before that backup are unneeded.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

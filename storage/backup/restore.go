@@ -167,7 +167,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.fallback) // Increments are complete and in order, so old entries are not needed.
+		clear(rs.leases.fallback) // Increments apply whole and in order, so drop old fallback leases.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)

@@ -40,8 +40,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns the set of backups to keep, as a map keyed by backup ID. A value of true means that the
-// segments after that backup must be kept too.
+// keeps returns a map whose keys are the IDs of the backups to keep. The value is true if the segments (files of
+// changes) that follow the backup must be kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -62,8 +62,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep every backup from the period of length rule.Within that ends at the newest backup. Also keep the last
-		// backup before that period, because a restore to the start of the period needs it.
+		// Keep the newest rule.Last backups. Also keep every backup in the period of length rule.Within that ends at
+		// the newest backup. A restore to the start of that period needs the last backup before it, so keep that one
+		// too.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
@@ -76,9 +77,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If l has segments (files of changes) newer than windowStart, keep the backup that they build on. That is l's
-		// last backup before windowStart. "backup follow" can add such segments to l even though windowStart belongs to
-		// another [Line].
+		// If l has segments (files of changes) newer than windowStart, keep l's last backup before windowStart. A
+		// restore of those segments needs that backup. "backup follow" can add such segments to l even though
+		// windowStart belongs to another [Line].
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -106,8 +106,7 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// OrderedAfter returns a copy of h, adjusted so that its segment sorts after the given point. To achieve this,
-// OrderedAfter may advance the copy's Time.
+// OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
 	// Points with equal revisions are ordered by time. If the member's clock is behind, the segment could sort
 	// before the previous point. A restore would then skip the segment and miss its lease changes.

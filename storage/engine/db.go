@@ -97,7 +97,7 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below forward to Pebble. None of them opens a view.
+// The methods below call Pebble directly. They open no read view, so they need not wait for a [Replace].
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }

@@ -34,7 +34,7 @@ const (
 	tableEnd    = 1
 	tableMarked = 2  // string
 	tableTime   = 6  // string
-	tablePartOf = 66 // number of the backing file
+	tablePartOf = 66 // number of the file that backs a virtual table
 	tableBlobs  = 69 // depth, count, then the id and size of each blob file
 	bottommost  = 6  // the number of the lowest LSM level; not a tag
 )

@@ -95,8 +95,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] skipped a count that the request needs. That happens while a store
-// is applying a large write or a compaction ([mvcc.ErrUnsettled]).
+// Unsettled reports whether [UncountedError.Count] had to leave some of the request's keys uncounted. Keys cannot be
+// counted while their store is applying a large write or a compaction ([mvcc.ErrUnsettled]).
 //
 // REQUIRES: counts was returned by u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -217,8 +217,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk deletes the keys that sel matches with bulk deletes, and returns how many there are. The keys must have
-// been counted beforehand. If the count is unknown, deleteBulk deletes nothing and returns an [*UncountedError].
+// deleteBulk bulk-deletes the keys that match sel, and returns their count. The keys must have been counted beforehand.
+// If the count is unknown, deleteBulk deletes nothing and returns an [*UncountedError].
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.countAll(sel)
 	if err != nil {
@@ -234,9 +234,10 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll looks up how many keys sel matches in each store, using the counts from earlier attempts at the request.
-// need lists the stores whose keys the caller must still count. found holds a BulkDelete for each other store that has
-// matching keys, in key order.
+// countAll looks up how many keys sel matches in each store. It reuses the counts from earlier attempts at the request,
+// and returns two lists:
+//   - need has an element for each store whose count is still unknown. The caller must count those keys.
+//   - found has a BulkDelete for each store that is known to have matching keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {

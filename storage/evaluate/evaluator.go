@@ -25,7 +25,7 @@ type Leases interface {
 	Exists(id int64) bool
 	// Joined reports whether group g has joined the lease, which allows g to attach keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups other than core that have joined the lease.
+	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
 }
 
@@ -106,7 +106,7 @@ func (e *Evaluator) Reset() {
 	e.effects, e.lastTime = nil, 0
 }
 
-// InFlight returns the number of sealed entries that are not applied yet.
+// InFlight returns the number of entries that have been built but not yet applied.
 func (e *Evaluator) InFlight() int { return len(e.entries) }
 
 // Begin starts a new entry. Its encoded effects are appended to dst.
@@ -171,8 +171,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group other than core must join a lease before it attaches keys to the lease (see Leases.Groups). Joining
-		// requires a [MultiGroup]. A joined lease is known to exist, so it needs no further check.
+		// A group other than core must join a lease before it attaches keys to it (see [Leases.Joined]). Joining
+		// requires a [MultiGroup]. A joined lease is known to exist, so there is no need to call leaseExists.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}

@@ -32,8 +32,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. If a lease still has keys in this
-	// cluster, it is not revoked. A later revision will delete those keys.
+	// Revokes lists the leases that were revoked or have expired at the source. The request skips any lease that still
+	// has keys in this cluster. A later revision will delete those keys.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64

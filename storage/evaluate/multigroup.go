@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease to the groups, other than core, that may attach keys to it. It holds only the leases whose
-	// groups this batch has changed. For those leases, it overrides Leases.Groups.
+	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps each such lease to the
+	// groups, other than core, that may attach keys to it.
 	joined map[int64][]mvcc.GroupID
 }
 

@@ -10,15 +10,16 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the groups that a request touches:
+// Needs returns the raft groups that a request touches:
 //
-//   - for a request with keys, their owners. A transaction includes all compares and both branches.
-//   - for a revocation, core and the groups that have joined the lease.
+//   - for a request with keys, the groups that own the keys. For a transaction, this includes the
+//     keys of all compares and of both branches.
+//   - for a lease revocation, the core group and the groups that have joined the lease.
 //   - for a Mirror, all groups.
-//   - for any other request, core.
+//   - for any other request, the core group.
 //
-// A group must join a lease before it attaches keys to that lease. So a put with a lease also needs core if the put's
-// group has not joined yet. Needs does not detect this case; evaluation returns ErrMultiGroup.
+// A group must join a lease before it attaches keys to it (see [Leases]), and joining involves the core group. Needs
+// does not detect that a put requires a join. Evaluating such a put returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

@@ -119,8 +119,8 @@ type LeaseRevoke struct{ ID int64 }
 // full TTL again.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 
-// Records is an Op that atomically changes a table of the cluster's records (mvcc.RecordWrite). A table's name must not
-// contain 0x00.
+// Records is an Op that atomically sets or deletes rows of an internal table, such as the table of users or of alarms
+// (see [mvcc.RecordWrite]). A table's name must not contain 0x00.
 type Records struct {
 	Table string
 	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has
@@ -170,8 +170,8 @@ type Result struct {
 	TTL int64
 }
 
-// Size estimates the size of an op's effects. It ignores effects that depend on the state, such as the keys in
-// a deleted range.
+// Size estimates the size of an op's effects (its encoded writes). It counts only what the op itself contains. For
+// example, it does not count the stored keys that a DeleteRange matches.
 func Size(op Op) int {
 	const fixed = 32
 	switch op := op.(type) {

@@ -161,7 +161,7 @@ func (c *change) encode(e *mvcc.Effects) {
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if r.s.yielding {
-			return // Do not recover: raft panicked in Config.Meanwhile, and must stop.
+			return // Do not recover a panic in Config.Meanwhile: it came from raft.
 		}
 		if cause := recover(); cause != nil {
 			if r.s.cfg.Panicked != nil {
@@ -219,7 +219,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // For a single change, append is cheaper: it zeroes no memory.
+			s.scope.grow(r.size) // Not worth it for one change: grow zeroes memory, append does not.
 		}
 	}
 	for i := range r.changes {

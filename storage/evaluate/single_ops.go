@@ -205,9 +205,9 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only applied changes. So it must wait while a change at or below that
-	// revision is in flight. Only r.s can hold such a change: in any other [Evaluator] or [MultiGroup], the changes in
-	// flight have revisions above r.head.
+	// A read at an explicit revision sees only applied changes, so it must wait for the changes in flight at or below
+	// that revision. Only this request's own [stage] can hold such changes. In any other [Evaluator] or [MultiGroup],
+	// the changes in flight have revisions above r.head.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

@@ -61,8 +61,8 @@ type scope interface {
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
 }
 
-// stage evaluates requests one after another. It holds the applied state, the changes in flight, and the
-// changes of the entry being built.
+// stage evaluates requests one after another. Each request sees the applied state plus two kinds of pending changes:
+// those in flight (proposed to raft but not applied yet), and those of the raft entry being built.
 type stage struct {
 	cfg   Config
 	state State
@@ -81,8 +81,8 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the latest revision that this stage has assigned. It starts at the state's applied revision or, in a
-	// MultiGroup, at the latest revision that clients can see (Config.Present).
+	// newest is the latest revision that this stage has assigned. For an [Evaluator], it starts at the state's applied
+	// revision. For a [MultiGroup], it starts at Config.Present, the latest revision that clients can see.
 	newest int64
 	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
 	base int64
@@ -160,8 +160,8 @@ func (s *stage) step() {
 
 // yield calls Config.Meanwhile, which lets the evaluator's caller do urgent work.
 //
-// If the callback panics, s.yielding stays set. That tells request.evaluate not to recover: it must recover only from a
-// panic in the request itself.
+// If Config.Meanwhile panics, s.yielding stays set. request.evaluate then knows that the panic did not come from the
+// request, and does not recover from it.
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()

@@ -171,7 +171,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // Long entries start a new batch. So do fences; see Line.Applied.
+			break // A long entry or a fence must start a batch; see Line.Applied.
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()

@@ -109,7 +109,8 @@ func splitGuard(context []byte) (c confGuard, row []byte, err error) {
 	return c, context[16:], nil
 }
 
-// decodeConf decodes a configuration change, its guard, and the member's row.
+// decodeConf decodes a configuration change. It also returns the change's precondition ([confGuard]), and the row that
+// describes the member.
 func decodeConf(e *raftpb.Entry) (cc *raftpb.ConfChange, guard confGuard, row []byte, err error) {
 	cc = &raftpb.ConfChange{}
 	if err = proto.Unmarshal(e.GetData(), cc); err == nil {

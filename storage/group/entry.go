@@ -177,7 +177,8 @@ type entry struct {
 	others []byte
 }
 
-// isFence reports whether an entry is a fence, which is never compressed.
+// isFence reports whether an entry is a fence, the entry that starts a sequencer's epoch. A fence is never compressed,
+// so its kind can be read directly from data.
 func isFence(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindFence
 }

@@ -47,10 +47,10 @@ type Unapplied struct {
 	Kind         Kind
 	// Committed is true if the entry is known to be committed. After a crash, it can be false for an acknowledged write.
 	Committed bool
-	// Completes is the ID of the decision that an entry of KindCompletion completes.
+	// Completes is the ID of the multi-group change that a [KindCompletion] entry applies to this group.
 	Completes uint64
-	// Effects holds the entry's encoded effects. Others holds a decision's effects on the other groups. Both are valid
-	// only during the callback.
+	// Effects holds the entry's encoded effects. If the entry is a [KindDecision] (a change that spans several groups),
+	// Others holds its effects on the other groups. Both are valid only during the callback.
 	Effects, Others []byte
 }
 

@@ -53,8 +53,10 @@ const (
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
 	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because all
-	// groups share one send queue per member, and a full queue drops messages (storage/peer). If raft holds a
-	// placeholder for an entry (placeholder.go), it counts the placeholder's size instead of the entry's.
+	// groups share one send queue per member, and a full queue drops messages (storage/peer).
+	//
+	// A leader can give raft a short placeholder instead of a long entry (see placeholder.go). Only the placeholder's
+	// size then counts toward this limit.
 	maxInflightBytes = 16 << 20
 )
 
@@ -71,8 +73,8 @@ type Observer interface {
 	// LeadershipChanged is called on the loop when this replica starts or stops leading. A new leader first applies all
 	// entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
 	LeadershipChanged(term uint64)
-	// Fenced is called on the loop after the group applies an epoch's fence. The second argument is the ID of the last
-	// multi-group change that the group has completed.
+	// Fenced is called on the loop after the group applies a fence, the entry that begins a sequencer's epoch.
+	// completed is the ID of the last multi-group change that the group has completed.
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
@@ -166,7 +168,7 @@ type Group struct {
 	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
 	// placeholder.go.
 	lent [][]byte
-	// lentTerm is the term of the entries in Group.lent.
+	// lentTerm is the raft term of the entries in Group.lent, which were proposed as placeholders.
 	lentTerm uint64
 	// lentSize is the total size of the entries in Group.lent.
 	lentSize int
@@ -186,8 +188,9 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length of the queue after dropAbandoned last scanned it. The next scan happens when the queue has
-	// doubled. A queue that is more than half full cannot double, so each tick resets kept to 0.
+	// kept is the number of requests that dropAbandoned left in the queue at its last scan. dropAbandoned scans again
+	// once the queue is twice that long. Each tick resets kept to 0, because a queue that is more than half full could
+	// never double.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -203,8 +206,8 @@ type Group struct {
 
 	// status is the value that Group.Status returns. The loop updates it.
 	status atomic.Pointer[Status]
-	// sole is set if this member is the sequencer and the only voter. No other member can then end the epoch, so the
-	// epoch needs no confirmation.
+	// sole is set if this member is the sequencer and the only voter. No other member can then take over, so this
+	// member need not confirm that it is still the sequencer.
 	sole atomic.Bool
 	// replicas mirrors conf for other goroutines.
 	replicas atomic.Pointer[Replicas]
@@ -303,8 +306,8 @@ func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 // Ready returns a channel that is closed when this replica becomes able to evaluate requests for the first time.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
-// IsSoleVoter reports whether this member is the sequencer and the only voter, in which case no other member can
-// acknowledge a request.
+// IsSoleVoter reports whether this member is both the sequencer and the only voter. If so, no other member can take
+// over as the sequencer.
 func (g *Group) IsSoleVoter() bool { return g.sole.Load() }
 
 // Queued returns the number of requests that wait for evaluation.
@@ -343,7 +346,8 @@ func (g *Group) run() {
 	defer func() { g.queue = append(g.queue, box.proposals...) }() // If the loop ends inside handle, failAll must find these requests.
 	for {
 		g.handleReady()
-		// A leader does not evaluate during an append; see canEvaluate.
+		// A leader evaluates no requests until its log append finishes (see canEvaluate), so new requests need not wake
+		// the loop.
 		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
@@ -386,8 +390,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Let dropAbandoned scan the queue again. It normally scans only when the queue has grown to twice g.kept, and a
-	// queue that is more than half full never grows that much.
+	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it waits for the queue to double, and a
+	// queue that is more than half full cannot double.
 	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
@@ -445,9 +449,9 @@ func (g *Group) step(m *raftpb.Message) {
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
 		return // This replica lags. As leader, it would give up the leadership at once.
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// This replica was removed, but the only remaining voter still needs its vote. Raft refuses a candidate whose
-		// log is behind, so rewrite the request to claim a newer log than this replica's. Raft still grants only one
-		// vote per term.
+		// This replica was removed from the group, but the only remaining voter still needs its vote. Raft refuses a
+		// candidate whose log is behind, so rewrite the request to make the candidate's log look newer. Raft still
+		// grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -552,10 +556,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). After a restart, a member may have
-	// forgotten that its latest configuration change is committed, but it still knows that the earlier ones are. The
-	// reason is that a leader proposes a change only after the previous change has committed. So the append that
-	// carries a change also carries a commit index that covers the previous change.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A leader proposes a configuration
+	// change only after the previous one has committed. So each change arrives with a commit index that covers the
+	// previous change. After a restart, a member therefore knows that all changes in its log are committed, except
+	// perhaps the latest.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -37,15 +37,15 @@ type appliedNote struct {
 	epoch uint64
 	// own is the number of local entries in the batch.
 	own int
-	// evaluated counts the batch's local entries that came from the group's evaluator. If a large entry was split into
-	// several raft entries (see pieces.go), only its last piece counts.
+	// evaluated is the number of local entries in the batch that the group's evaluator produced. An entry that was
+	// split into several raft entries (see pieces.go) is counted once, with its last piece.
 	evaluated int
 	// calls holds the callbacks of the batch's local entries. The loop runs them if the epoch is still current.
 	calls []appliedCall
-	// fence is the epoch of the last fence entry in the batch, or 0 if there is none. A fence makes the group drop any
-	// further entries of earlier epochs.
+	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
+	// sequencer's epoch. After it, the group drops entries of earlier epochs.
 	fence uint64
-	// completed is the ID of the last multi-group change that the group completed before the batch's last fence.
+	// completed is the ID of the group's last completed multi-group change, as of the batch's last fence.
 	completed uint64
 	// term is the term of the last entry.
 	term uint64

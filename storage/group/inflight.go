@@ -110,8 +110,10 @@ func (f *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes and returns the oldest entry if a snapshot covers it. The snapshot covers all entries up to and
-// including (epoch, number). If the next entry was split, the snapshot also covers its first stagedPieces pieces.
+// takeUpTo removes and returns the oldest entry in flight if a restored snapshot already contains it.
+//
+// The snapshot contains the entries of the given epoch up to and including the given number. If entry number+1 was
+// split into pieces, the snapshot also contains that entry's first stagedPieces pieces.
 func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -64,7 +64,8 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the stored entries.
 	bytes int64
-	// sizes samples the running total Log.bytes at increasing log indexes, about every sizeStep bytes.
+	// sizes records the value of Log.bytes at some log indexes, in index order. The records are about sizeStep bytes
+	// apart.
 	//
 	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
@@ -428,8 +429,10 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries returns the first index in [lo, hi) that is in memory, or hi if there is none. If the whole range
-// is in memory, it also passes each entry to the callback, until the callback returns true.
+// tailEntries returns the first index in [lo, hi) whose entry is in memory, or hi if there is none.
+//
+// If all entries of the range are in memory, tailEntries also calls stop for each one, until stop returns true.
+// Otherwise it does not call stop.
 func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -37,7 +37,7 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		return errLocalMessage // Only a leader calls ReadIndex (readQueue), so no member sends these.
+		return errLocalMessage // Only a leader calls ReadIndex, so raft never sends these.
 	}
 	return nil
 }

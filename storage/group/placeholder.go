@@ -11,11 +11,11 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size of a "lent" entry. Raft gets a short placeholder for such an entry, and the data
-	// stays in Group.lent.
+	// worthLending is the minimum size of an entry that is proposed as a placeholder. The entry's data stays in
+	// Group.lent.
 	worthLending = 1 << 10
-	// lentFormat is the first byte of a placeholder. An index into Group.lent follows it. No real entry begins with
-	// this byte.
+	// lentFormat is the first byte of a placeholder. No real entry begins with this byte. The rest of the placeholder
+	// is an index into Group.lent, which holds the entry's real data.
 	lentFormat = 0
 	lentBytes  = 5
 )
@@ -40,7 +40,7 @@ func (g *Group) proposeToRaft(data []byte) error {
 	return err
 }
 
-// isPlaceholder reports whether an entry holds a placeholder.
+// isPlaceholder reports whether e holds an index into Group.lent in place of its data (see [Group.proposeToRaft]).
 func isPlaceholder(e *raftpb.Entry) bool {
 	d := e.GetData()
 	return len(d) == lentBytes && d[0] == lentFormat

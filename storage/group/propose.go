@@ -19,12 +19,12 @@ type seqState struct {
 	begun bool
 	// number is the number of the last proposed entry.
 	number uint64
-	// hold is the callback that was passed to Hold. The loop calls it as soon as nothing is in flight.
+	// hold is the callback that was passed to [Group.Hold]. The loop calls it once no log entries are in flight.
 	hold func()
 	// held is set while [Group.Hold] has paused evaluation: from the call of Hold's callback until Release.
 	held bool
-	// queueFirst is set by Release. While it is set, queued requests run before the next Hold takes effect, so
-	// that a series of holds cannot starve them.
+	// queueFirst lets queued requests run before the next [Group.Hold] pauses evaluation, so that a series of holds
+	// cannot starve them. [Group.Release] sets it.
 	queueFirst bool
 	// drain is set while evaluation is paused until no entry is in flight.
 	drain bool
@@ -101,8 +101,8 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	})
 }
 
-// Release ends a Hold: evaluation resumes from the state that is now applied. If the Hold has not taken effect
-// yet, Release cancels it.
+// Release ends a [Group.Hold]. The evaluation of requests resumes from the currently applied state. If the hold has not
+// taken effect yet, Release cancels it.
 func (g *Group) Release(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -153,9 +153,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the leader may have sent a stale commit index with this entry. A new leader's commit index
-			// can be stale until it commits an entry of its own term. If term equals appliedTerm, the leader had
-			// already committed such an entry.
+			// Try again if the term has changed, because the leader may have sent a stale commit index with this entry.
+			// A new leader's commit index can be stale until it commits an entry of its own term. If term equals
+			// appliedTerm, the leader had already committed such an entry.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -186,8 +186,10 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending proposes, in order, the entries in flight that raft has not been given yet. It may stop at a piece of
-// a split entry (see pieces.go), to keep the proposed but unapplied data within maxFedBytes.
+// proposePending passes to raft, in order, the entries in flight that are not proposed yet.
+//
+// A large entry is proposed in pieces (see pieces.go). proposePending may stop partway through such an entry, so that
+// the unapplied pieces stay within maxFedBytes.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -369,8 +371,8 @@ func isRedirect(err error) bool {
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing. It holds back the answers until this member is confirmed to
-// still be the sequencer, and the entries in flight are applied.
+// answerUnchanged answers requests that changed nothing. First it confirms that this member is still the sequencer,
+// which evaluates all writes. The answers then wait until the entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -382,10 +384,10 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member still leads the core group. If another member has become the sequencer, the answers
-	// could miss writes that it has acknowledged.
+	// Confirm that this member still leads the core group. If it does not, a new sequencer may have acknowledged writes
+	// that these requests did not see.
 	//
-	// The commit of an entry in flight would not rule that out, because the entry can commit even after those writes.
+	// Waiting for an entry in flight to commit is not enough, because the entry can commit even after such writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -420,8 +422,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained resumes evaluation, or lets a pending [Group.Hold] take effect. It does nothing while any entry is in
-// flight.
+// resumeIfDrained resumes the evaluation of requests if no entries are in flight. If a [Group.Hold] is waiting for that
+// moment, the hold takes effect instead.
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

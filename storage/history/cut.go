@@ -35,7 +35,7 @@ type cut struct {
 	keep int64
 }
 
-// bounds returns the ranges of engine keys that the cut covers.
+// bounds returns the ranges of engine keys from which c deletes versions.
 func (c *cut) bounds(a *Store) (all []engine.Range) {
 	for at, p := range a.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
@@ -201,8 +201,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, so it must finish before forEachRow returns. Call it outside a.do,
-		// because the callback of a.do can keep running after a.do has failed.
+		// Call findReplacing outside a.do. It reads the member's state, so it must finish before forEachRow returns. A
+		// function passed to a.do can still be running after a.do has returned an error.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -248,7 +248,8 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets replacedBy in each row. prev is the row that precedes rows[0].
+// findReplacing sets each row's replacedBy to the revision that replaced its version, or to an upper bound on that
+// revision. prev is the row that precedes rows[0].
 func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow

@@ -52,8 +52,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
-		// An earlier scrub may have deleted the versions that were replaced up to revision k.store.Scrubbed(). The
-		// history can lack them, for example if it was turned off at the time.
+		// Versions that were replaced at or before revision k.store.Scrubbed() may be missing from the history. An
+		// earlier scrub may have deleted them without copying them, for example while the history was turned off.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(a.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(a)
@@ -67,7 +67,7 @@ const maxScrubBytes = 256 << 20
 // so that the history can be trimmed between rounds.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
 
-// momentsPerRead is the number of recorded times to read at once.
+// momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
 // BatchEnd implements mvcc.Keeper. It keeps each batch within one [slot], a ten-minute period of the history.
@@ -82,9 +82,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// Use the current slot, because the group has no recorded revision times. This happens if the group has had
-			// no write since the recording began, for example after a restore. The versions may belong to an earlier
-			// slot. ReadSince still finds them, because it also reads all later slots.
+			// The group has recorded no revision times, so file the versions under the current slot. This happens if
+			// the group has had no write since the recording began, for example after a restore. If the versions really
+			// belong to an earlier slot, ReadSince still finds them, because it reads all later slots too.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}

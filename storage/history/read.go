@@ -54,8 +54,7 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// A resource may have lost versions under per-resource limits that are no longer configured. Count those losses
-	// too.
+	// Also account for versions that were trimmed under per-resource limits that are no longer configured.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -109,8 +108,8 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how far ReadSince reads back beyond the requested time. If a sequencer's clock is behind, versions are
-// stored in an earlier [slot] than they should be.
+// slack is a margin for clock skew: ReadSince starts reading this long before the requested time. If a sequencer's
+// clock is behind, versions are stored in an earlier [slot] than they should be.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may

@@ -30,8 +30,8 @@ func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Mil
 // begin returns the start of the slot.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is the length of the table byte and the slot number, which precede the user key or the
-// resource in a row's key.
+// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the slot number. The user key
+// or the resource follows the prefix.
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {

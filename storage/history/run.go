@@ -24,7 +24,8 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// The fields class, piece and resource belong to the most recently added version.
+	// class, piece and resource describe the key of the last version added. piece is the index of the key's range in
+	// classes.pieces, and serves as the hint for [classes.classOf].
 	class, piece int
 	resource     []byte
 	// resourceUsage points to the usage counters for the resource of the last version added.

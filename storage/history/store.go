@@ -32,8 +32,8 @@ type Config struct {
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the member's state is complete. After a crash, the state lags behind the
-	// history until the log is replayed. Closed may be nil if the state never lags.
+	// Closed returns the revision up to which the member has applied every change. After a crash, the history can be
+	// ahead of that revision until the raft log is replayed. Closed may be nil if the history is never ahead.
 	Closed func() int64
 }
 
@@ -81,8 +81,8 @@ type Store struct {
 	// covered lists, for each group, the revision intervals for which the history is complete: every version that was
 	// replaced during such an interval is still available (see coverage.go).
 	covered intervals
-	// forgotten maps the name of each current or former [class] of keys to a time. The class's versions from before
-	// that time may be missing (see trim.go).
+	// forgotten records how far each [class] of keys has been trimmed, by class name. Versions from before the recorded
+	// time may be missing (see trim.go). The map includes classes that no longer exist.
 	forgotten map[string]time.Time
 	// present lists the slots that may have versions, in order. It is copied on write.
 	present []slot
@@ -91,7 +91,7 @@ type Store struct {
 	Versions, Bytes atomic.Int64
 	// Lost counts the failures to save compacted versions to the history. The versions are then lost.
 	Lost atomic.Int64
-	// Slots counts the deletions of time slots (see [slot]). Deleting only part of a slot also counts.
+	// Slots counts the deletions of time slots (see [slot]), including partial deletions.
 	Slots atomic.Int64
 	// tables is a counter that numbers the table files as they are written.
 	tables atomic.Int64
@@ -220,8 +220,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
-// scrub, so that the history never grows far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. A scrub moves compacted versions to the
+// history. MakeRoom is called between the scrub's steps, so that the history never grows far beyond the limit.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return

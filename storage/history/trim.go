@@ -55,7 +55,7 @@ func (a *Store) changeLimits() error {
 	keeps := func(class string, does bool) {
 		t, known := a.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // The class is new. Until now, its keys had the common limits.
+			t = a.forgotten[""] // A new class: its keys were in the default class ("") until now.
 		}
 		if !does {
 			t = Latest
@@ -243,8 +243,8 @@ func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes a slot's versions in [lower, upper), if there are any. Before deleting them, it records that
-// the history may lack these versions.
+// excise deletes the versions in the key range [lower, upper) of time slot s. It first records that the history may be
+// incomplete for that slot. It does nothing if the range is empty.
 func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -263,8 +263,8 @@ func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upp
 	return err
 }
 
-// noteMissing records that versions older than until may be missing, in each [class] for which match returns true. It
-// also deletes the usage rows of these classes in time slot s, up to revision rev.
+// noteMissing records that the history may be incomplete before the given time. It does so for each [class] of keys for
+// which match returns true. It also deletes the usage rows of these classes in time slot s, up to revision rev.
 //
 // REQUIRES: a.writeMu is held.
 func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -273,8 +273,7 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	noted := map[string]time.Time{}
 	a.mu.Lock()
 	for name, t := range a.forgotten {
-		// A resource that no longer has limits of its own is missing from byName. The lookup then yields class 0, which
-		// is the class with the common limits.
+		// A resource that no longer has its own limits is not in byName. The lookup then yields 0, the default class.
 		if match(a.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -300,8 +299,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	return nil
 }
 
-// forgetUsage deletes usage rows from time slot s. A usage row records the size of one resource's history. A row is
-// deleted if its revision is at most rev and match returns true for the resource's [class].
+// forgetUsage deletes usage rows, which record the size of a resource's history, from time slot s. It deletes only the
+// rows up to revision rev, and only if match returns true for the resource's [class].
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -329,10 +328,10 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) b
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll enforces the history's total size limit, and keeps leastSpace free on the disk. It deletes the oldest time
-// slots first, whatever keys they hold.
+// trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes the versions
+// of all keys, one time [slot] at a time, oldest first.
 //
-// Like [Store.trim], it stops and returns a [cut] if a slot should be deleted only in part. See Store.trim for skipCut.
+// If only part of a slot needs to go, trimAll stops and returns that part as a [cut]. See [Store.trim] for skipCut.
 func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := a.MaxBytes()
 	for _, s := range slots {

@@ -42,7 +42,8 @@ const (
 	checkpointGrain = time.Second
 )
 
-// forever is the expiry of leases on a member that is not the primary.
+// forever is the expiry of every lease while this member is not the primary (see [Lessor.Promote]). Leases expire only
+// on the primary.
 const forever = time.Duration(math.MaxInt64)
 
 // Config configures a Lessor. Every field has a usable zero value.
@@ -227,8 +228,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Extend the leases only when a pause ends. At the start of a pause, the revocation of an expired lease may still
-	// be in flight. promoteLocked would allow that lease to be renewed, although the revocation will still delete it.
+	// Extend the leases only when a pause ends. When a pause starts, the revocation of an expired lease can still be in
+	// flight. Extending that lease would let a client renew it, and the revocation would then delete it anyway.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}

@@ -49,9 +49,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// Wait for the checkpoint in flight, which stores the lease's remaining time from before this renewal. The
-		// caller of Renew clears that stored time by writing a checkpoint of 0. Without the wait, the old checkpoint
-		// could be applied last and bring the old time back.
+		// A checkpoint in flight still carries the lease's remaining time from before this renewal. Wait for it,
+		// because the caller of Renew clears the stored time with a checkpoint of 0. If the old checkpoint were applied
+		// after that one, it would bring the old time back.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -161,7 +161,7 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed, and needs no checkpoint yet. Even without one, a new primary would not give
+			// The lease has been renewed, so postpone its checkpoint. Even without one, a new primary would not give
 			// the lease more time than it has left now.
 			le.planCheckpointLocked(l, now)
 		default:

@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a founding member with an unused log out of raft, until enough peers confirm that the member has
-// never served. An unused log may mean that the member has lost its data. Such a member has forgotten its votes and the
-// writes that it acknowledged, so it could help to elect a leader that lacks those writes.
+// amnesiaGuard keeps a member that has lost its data from taking part in raft. Such a member has forgotten its votes
+// and the writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// A confirmation does not count if the peer has different routes, because the two members would store the same key in
-// different groups.
+// An initial member with an empty raft log is either new or has lost its data. The guard makes it drop raft messages
+// until enough peers confirm that it has never served clients. A confirmation does not count if the peer routes keys to
+// groups differently.
 //
 // checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the member
 // start if no peer answers.
@@ -26,7 +26,7 @@ type amnesiaGuard struct {
 
 	// unconfirmed is set while raft messages must be dropped.
 	unconfirmed atomic.Bool
-	// warnedOf holds the IDs of the peers for which a mismatch of routes has already been logged.
+	// warnedOf is a set of peer IDs. It limits the warning about mismatched key routes to one per peer.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
@@ -40,17 +40,17 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm makes this member drop raft messages if it looks new (see [amnesiaGuard.looksNew]), until enough peers confirm
-// that it has never served.
+// arm turns the guard on if [amnesiaGuard.looksNew] is true. This member then drops raft messages until enough peers
+// confirm that it has never served clients.
 //
 // REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog blocks while [amnesiaGuard.looksNew] is true. An initial member of a multi-member cluster thus waits
-// until its raft log holds a term or an entry.
+// awaitUsedLog blocks until this member's raft log holds a term or an entry. Only an initial member of a multi-member
+// cluster has to wait (see [amnesiaGuard.looksNew]).
 //
-// The member must not publish its client URLs before then. Publishing tells the cluster that the member has served. If
-// a power failure then left its log empty, the member would seem to have lost its data.
+// The member must not publish its client URLs before then, because publishing tells the cluster that the member has
+// served clients. If a power failure then left its log empty, the member would seem to have lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -80,8 +80,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// The two members route keys to groups differently, and either one may have the wrong flags. Keep asking until
-		// one of them has formed a cluster.
+		// The two members route keys to groups differently. The peer knows of no member that has served clients, so
+		// either of the two may have the wrong flags. Keep asking until one of them has formed a cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
 		}

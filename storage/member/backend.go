@@ -54,8 +54,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that the group had applied when it reached its latest fence. A
-	// fence is the log entry that starts a sequencer's epoch.
+	// completed is the ID of the last multi-group change that the group applied before its latest fence. A fence is the
+	// log entry that starts a sequencer's epoch.
 	completed atomic.Uint64
 }
 

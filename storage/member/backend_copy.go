@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// smallShare defines a small state: one below 1/smallShare of the block cache's size. withCopy does not copy a
-	// small state, because the copy would take longer than the scan.
+	// smallShare sets the threshold for withCopy. A state smaller than 1/smallShare of the block cache is not copied,
+	// because the copy would take longer than the scan.
 	smallShare = 16
 )
 
@@ -38,8 +38,9 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	return fn(db)
 }
 
-// withCopiedStores is like withCopy, but passes the groups' stores.
-// REQUIRES: the caller has called env.hold.
+// withCopiedStores is like [backend.withCopy], but calls fn with one store for each group.
+//
+// REQUIRES: the caller keeps the databases open with [env.hold].
 func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 	return be.withCopy(func(db *engine.DB) error {
 		stores := be.stores()

@@ -31,23 +31,25 @@ type lineage struct {
 	// Moment distinguishes two histories that have the same Cluster and Origin, even after a compaction. Such histories
 	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if most of them
-	// have since been removed, because that suggests a restart with --force-new-cluster. Such a restart can lose
-	// changes older than the mark, in any raft group.
+	// Voters lists the cluster's voters when the [backup.Mark] was made. It is used to detect a restart with
+	// --force-new-cluster, which removes the other members and can lose changes older than the mark in any raft group.
+	// checkMark returns ErrDiverged if more than half of these voters have been removed.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases says where the next change set starts reading lease changes in the member's [leaseJournal]. It does not
 	// identify the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the backup.Mark of a closed revision. If rev is compacted, it returns mvcc.ErrCompacted and a Mark
-// without a checksum.
+// mark returns the [backup.Mark] that identifies rev in this cluster's history. If rev is compacted, it returns
+// mvcc.ErrCompacted and a Mark without a checksum.
 //
-// REQUIRES: the caller has called env.hold.
+// REQUIRES: all groups have applied their changes up to rev.
 //
-// REQUIRES: the caller took the lease cursor before it chose rev. The next change set lists the lease changes from that
-// cursor on. With a later cursor, a lease change could be missing from both the full backup at rev and the change sets
-// after it. A restore reads only those, so it would lose the change.
+// REQUIRES: the caller keeps the databases open with [env.hold].
+//
+// REQUIRES: the caller took the [leaseJournal] cursor before it chose rev. The next change set lists the lease changes
+// from that cursor on. With a later cursor, a lease change could be missing from both the full backup at rev and the
+// change sets after it. A restore would then lose the change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -85,7 +87,7 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark checks that the given mark belongs to this cluster's history, and that its revision is at most
+// checkMark checks that the given [backup.Mark] belongs to this cluster's history, and that its revision is at most
 // head. Otherwise it returns ErrDiverged.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {

@@ -107,8 +107,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// The flags do not describe the running cluster if its ID differs, or if it has removed this member and so no
-	// longer lists it. In both cases, check whether this member should join that cluster instead.
+	// If the running cluster has a different ID or has removed this member, the flags do not describe it. Check whether
+	// this member should join that cluster instead of forming a new one.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {

@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // Stop here too, in case the task above is stuck in the handover.
+		m.stop() // Stop here too, in case the leadership transfer is stuck.
 	})
 	return err
 }

@@ -13,8 +13,8 @@ import (
 // maxPending bounds the number of compactions that wait to take effect.
 const maxPending = 64
 
-// compactions holds each compaction from the time the core group applies it until it takes effect in this member's
-// stores (docs/protocol.md, 5).
+// compactions tracks the pending compactions. A compaction becomes pending when the core group applies it. It stays
+// pending until it takes effect in this member's stores (docs/protocol.md, 5).
 type compactions struct {
 	*env
 	backend *backend
@@ -77,7 +77,8 @@ func compactionRevision(op evaluate.Op) int64 {
 	return 0
 }
 
-// wait blocks until this member refuses reads below rev.
+// wait blocks until a compaction at rev has taken effect on this member, so that reads below rev fail.
+//
 // REQUIRES: the core group has accepted a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {

@@ -134,7 +134,7 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // The member may connect while the local hash is computed.
+				<-hashing.Done() // Wait for the local hash first; the member may connect meanwhile.
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
@@ -146,8 +146,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members twice this member's hashing time, plus the request timeout. One hashing time has
-	// already elapsed, so the timer covers only the remainder.
+	// Allow the other members twice this member's hashing time, plus the request timeout. They hash in parallel with
+	// this member, so the timer excludes the time already spent.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -218,8 +218,9 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // Match decodeVersion, which returns nil for an empty list.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// Only a founding member starts at the format level LogFileFormats. A joining member takes the cluster's level
-	// (see bindDir), so that the member can still be downgraded to the release that the other members run.
+	// A member of a new cluster starts at the format level [group.LogFileFormats]. A member that joins an existing
+	// cluster takes that cluster's level instead (see bindDir). It can then still be downgraded to the release that the
+	// other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -259,8 +260,8 @@ func (d *DataDir) blocksEtcd() bool {
 // LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory for the raft log files. It also reports whether the logs are stored in that
-// directory, rather than in LogDir.
+// LogFiles returns the directory for the raft log files. It also reports whether the raft logs are stored there. If
+// not, they are still in their old location, [DataDir.LogDir].
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
@@ -334,8 +335,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// hasRows is true if log/ still holds the raft log database of the older formats. Newer formats keep the logs
-		// in raft/, but a missing raft/ is not an error while that database exists.
+		// hasRows is true if log/ still holds the database in which older formats keep the raft logs. Newer formats
+		// keep them in raft/, but raft/ is allowed to be missing while that database exists.
 		//
 		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, as it is
 		// before a joining member's first start.
@@ -468,7 +469,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	missing := 0 // number of parents that will get a new subdirectory
+	missing := 0 // parents[:missing] will each get a new subdirectory
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
@@ -491,8 +492,8 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for a parent directory that it has not changed. An earlier process presumably could not
-// change that directory either, so there is nothing to sync.
+// makeDir ignores such an error for a parent directory that it has not changed. It syncs that directory only in case an
+// earlier process changed it and was killed. But that process presumably could not change the directory either.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

@@ -55,8 +55,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 			return errHalfRestored
 		}
 	}
-	// Core's next term becomes the number of the next epoch, so it must exceed the epochs in all groups. Core's term
-	// can be lower if this member could reach another group's leader, but not core's.
+	// The core group's next raft term becomes the next sequencer epoch. That epoch must exceed every epoch in any
+	// group's log or state. The core group's term can be too low for that if this member could reach another group's
+	// leader, but not the core group's leader.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -83,14 +84,14 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 }
 
 // mayBeOfOldCluster reports whether a peer may belong to the cluster that this member left with --force-new-cluster.
-// Such a peer must be refused, because the logs of the two clusters differ. Its raft messages and its promises about
-// closed revisions (docs/protocol.md) do not apply to this member's logs.
+// Such a peer must be refused. Its raft messages and its promises (see [revline.Promise]) refer to the old cluster's
+// logs, which differ from this member's.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
 		return true // Old members may be listed until this member becomes the sequencer.
 	}
-	// Distrust an unknown ID, because the old cluster may have added members while this member was down. The ID 0
-	// is an exception: it stands for an anonymous caller.
+	// An unknown ID may belong to a member that the old cluster added while this member was down. The ID 0 is not a
+	// member, but an anonymous caller.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

@@ -27,8 +27,9 @@ import (
 // level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a restored
 // cluster starts again at the first level.
 
-// formatsTable has one row, which maps the key formatsLevel to the format level in decimal. A missing row means
-// group.FirstFormats. Both strings are part of the file format, and should not be changed.
+// formatsTable names the table that stores the format level. Its only row has the key formatsLevel, and holds the level
+// in decimal. If the row is missing, the level is group.FirstFormats. Both strings are part of the file format, and
+// should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
@@ -51,8 +52,9 @@ type formats struct {
 	bindMu sync.Mutex
 }
 
-// Formats returns the cluster's format level, as last applied by this member. Every member can read the formats of that
-// level. The cluster may already have moved to a newer level, but never to an older one.
+// Formats returns the cluster's format level, which determines the data formats that members may write. Every member
+// can read those formats. The result comes from this member's applied state, so the cluster's actual level may be
+// higher, but never lower.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }

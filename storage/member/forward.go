@@ -136,7 +136,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	if len(done) > 0 {
 		wp.backend.line.ObserveRevision(newest)
 		wp.pending.add(done)
-		wp.releaseAnswers() // This member may have applied these writes already.
+		wp.releaseAnswers() // Complete the writes that this member has already applied.
 		if wp.stopCtx.Err() != nil {
 			wp.failAnswers() // An earlier failAnswers may have missed the answers just added.
 		}
@@ -171,7 +171,7 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon marks f for removal from the list, because its caller has stopped waiting. Without the removal, such writes
+// abandon records that f's caller has stopped waiting, so that f can be dropped from u.list. Otherwise abandoned writes
 // would pile up while this member's disk stalls.
 func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
@@ -298,6 +298,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 }
 
 // needsGoroutine reports whether a write that failed with err must be retried with doLocal, on a separate goroutine.
+// This applies to a write that spans several groups, and to a large delete whose keys must be counted first.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// A member should not lead core while it lags in a group or is receiving a snapshot. It would have to catch up in every
-// group before becoming the sequencer, and all requests would wait (docs/protocol.md, 3). So leadership is not
-// transferred to such a member, and the member delays its own campaigns.
+// The leader of the core group becomes the sequencer, but must first catch up in every group. All requests wait
+// meanwhile (docs/protocol.md, 3). So a member should not lead the core group while it lags in any group or is
+// receiving a snapshot. Leadership is not transferred to such a member, and the member delays its own campaigns.
 
 // serveAppliedIndexes returns the applied index of each group, ordered by group ID. If this member cannot be the
 // sequencer, serveAppliedIndexes returns nil. The encoding is part of the protocol between members.

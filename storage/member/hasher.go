@@ -78,8 +78,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect during this attempt, so hashCopy returned the checksum from after the
-		// compaction. Retry, to compute the checksum from before the compaction with scrubber.tail.
+		// The store was compacted at rev during this attempt, but the caller wants the checksum from before that
+		// compaction. Retry, to compute it from scrubber.tail.
 	}
 }
 

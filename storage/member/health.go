@@ -50,7 +50,8 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns the health checks of the groups, the closed revision and the disk. The list never changes.
+// Checks returns the member's health checks. There is one for each raft group, one for the disk, and one that fails if
+// the closed revision (up to which everything is applied) is stuck. The list never changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {

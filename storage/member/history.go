@@ -23,7 +23,7 @@ type HistoryConfig struct {
 	Prefix route.Prefix
 }
 
-// keyHistory combines the old versions in the history store with the newer ones in the state.
+// keyHistory combines the old versions in the history store with the newer ones in the groups' MVCC stores.
 type keyHistory struct {
 	*env
 	backend *backend
@@ -137,10 +137,10 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks the history as incomplete if the requested time t is older than this member's oldest timestamp.
-// It does so by raising h.Since.
+// noteUnknownTime raises h.Since if the requested time t is older than this member's oldest timestamp. That tells the
+// caller that the history is incomplete.
 //
-// The mark is needed because revisionAt resolves such a time to the last revision before the oldest timestamp. That
+// This is needed because revisionAt resolves such a time to the last revision before the oldest timestamp. That
 // revision may have been written long after t.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
@@ -153,8 +153,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's oldest timestamp, m, is later than t. Raise h.Since to m's revision if either of these is true:
-		//   - Recording began with m: revision h.From has no timestamp, and m belongs to the next revision.
+		// The group's oldest timestamp, m, is later than t. Mark the history before m as incomplete in either case:
+		//   - Timestamps start at m: revision h.From has none, and m belongs to the next revision.
 		//   - m is older than the retention period, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
@@ -211,11 +211,11 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which this member has every change of group g, in either the MVCC store or the
-// history store. The history store, a, may be nil.
+// completeFrom returns rev, the revision from which this member has every change of group g. Each change is in either
+// the MVCC store or the history store a, which may be nil.
 //
-// The result at is the time of rev, or zero if unknown. afterGap reports whether the history store also holds older
-// versions, with a gap between them and rev.
+// It also returns the time of rev, or the zero time if that is unknown. afterGap reports whether the history store has
+// older versions too, separated from rev by a gap.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -228,9 +228,10 @@ func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int6
 	return rev, at, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if versions that a read needed were dropped during the read. Call it after
-// the read. h is the read's response header, which says which versions were available. oldExtent is how far back the
-// history reached before the read.
+// checkNotDropped returns ErrVersionsDropped if the member dropped versions while a read still needed them. Call it
+// after the read.
+//
+// oldExtent is how far back the history reached before the read. h is the header of the read's response.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -249,9 +250,10 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span that may lack versions because the history is turned off for them. from is the
-// first revision of the read. notKept returns nil if from is not below the compacted revision, or if the history store
-// is nil.
+// notKept returns the resources in span that have their history turned off. A read that starts at revision from may
+// miss versions of these resources.
+//
+// It returns nil if the read needs no compacted revision, or if there is no history store.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil

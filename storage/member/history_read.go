@@ -98,8 +98,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, call begin only after reading the first page of versions (see [window]). The history may drop
-	// versions during that read. h.Since, the revision from which the history is complete, then accounts for them.
+	// For a single key, call begin only after reading the first page of versions (see [window]). begin receives
+	// h.Since, the revision from which the history is complete. The delay lets h.Since account for any versions that
+	// the history drops during the read.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -180,8 +181,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	return nil
 }
 
-// EachVersion calls fn for every version in the state, including compacted ones that are not deleted yet. The
-// versions of a key are consecutive, the newest first. fn must not retain its argument.
+// EachVersion calls fn for every version in the member's MVCC stores, including compacted versions that are not deleted
+// yet. It passes all versions of one key together, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -295,8 +296,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions whose keys were deleted during a gap in the history. The history has no record
-// of these deletions, so the versions would otherwise appear to be current at w.head.From.
+// hideStale removes from w the versions that only appear to be current at w.head.From. Their keys were deleted during a
+// gap in the history, so the history has no record of the deletions.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -305,11 +306,13 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
-				// out, look up the key's first version after w.head.From. Drop v if there is none, or if that version
-				// shows that the key was deleted and created again.
+				// out, look up the key's first version after w.head.From:
 				//
-				// If v was still current at w.head.From, the lookup finds its successor: v was then replaced after the
-				// gap, where the history is complete.
+				//   - If there is none, drop v. It has been replaced, and that must have happened during the gap.
+				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
+				//   - Otherwise keep v.
+				//
+				// The lookup cannot miss a version, because the history is complete after the gap.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

@@ -114,9 +114,9 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts w.all and trims it to about w.limit bytes. It first drops duplicates, and versions that were replaced at
-// or before revision w.head.From. If the rest is still too large, shrink lowers w.hi, which leaves the last versions to
-// the next window.
+// shrink sorts w.all and trims it to about w.limit bytes. It drops duplicates, and versions that were replaced at or
+// before revision w.head.From. If the rest is still too large, shrink ends the window earlier (w.hi), and leaves the
+// remaining versions to the next window.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -132,8 +132,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next window. The version that was current at From is not known
-				// yet: it may be v, or a newer one that a later call to w.add supplies.
+				// Leave all versions of this key to the next window, because we cannot tell yet which of them was
+				// current at revision w.head.From. It may be v, or w.add may still supply a newer one.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -67,8 +67,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 }
 
 // awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
-// member list. Right after a crash, the list can be so stale that no member seems to have ever served clients (see
-// [hasServed]).
+// member list. Right after a crash, the list can be stale and lack all client URLs. [hasServed] would then report false
+// for every member.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -199,8 +199,9 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls at once, and returns the first answer that lists the caller by one of its peer URLs, selfURLs.
-// If selfURLs is empty, it returns the first answer. If no answer lists the caller, it returns the last one.
+// askFirst asks all urls at once. It returns the first answer that lists a member with one of selfURLs, the caller's
+// peer URLs. If there is no such answer, it returns the last answer received. If selfURLs is empty, it returns the
+// first answer.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
@@ -230,8 +231,8 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest,
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// This answer does not list the caller; the member that sent it may have just started. Keep the answer as a
-			// fallback, and wait for one that lists the caller.
+			// This answer does not list the joining member, perhaps because its sender has just started. Wait for a
+			// better answer, and return this one only if none arrives.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

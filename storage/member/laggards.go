@@ -83,8 +83,10 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of sending a snapshot to l. failures is the number of consecutive failed attempts. If this
-// attempt succeeded, it is the number of failures before it.
+// end records the outcome of an attempt to send a snapshot to l.
+//
+// failures is the number of consecutive failed attempts. If this attempt succeeded, it is the number of failures just
+// before it.
 //
 // news reports whether the outcome has changed: a success follows a failure, or err differs from the previous attempt's
 // error.
@@ -138,10 +140,11 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed.
+// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed. If so, that
+// member cannot become the sequencer soon (see [handover.canBeSequencer]).
 //
-// It returns false while a snapshot is being sent. In that case the receiving member itself reports that it cannot be
-// the sequencer (see serveAppliedIndexes).
+// It returns false while a snapshot is being sent. In that case the receiver itself reports that it cannot be the
+// sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -149,8 +152,10 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress updates the laggards from raft's progress, and drops those that have caught up or are gone. A replica
-// that has reached caughtUpIndex can be dropped, because the leader keeps the later entries in any case.
+// updateProgress records raft's progress for each lagging replica. It stops tracking the replicas that have caught up
+// or are gone.
+//
+// A replica that has reached caughtUpIndex needs no tracking, because the leader keeps the later log entries anyway.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -103,8 +103,8 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// This member may lose the election, because its log may be behind. So delay its next campaign by two election
-		// timeouts, to give the other members time to elect a leader.
+		// Wait two extra election timeouts before the next attempt. If this member's log is behind, it cannot win, and
+		// the pause lets the other members elect a leader.
 		g.ticksSinceMove[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -159,8 +159,9 @@ func (g *leaderPlacer) checkDisk() {
 	}
 }
 
-// checkSequencer gives up core's leadership if this member cannot be the sequencer of all groups. This happens if the
-// member lags far behind in a group, or lacks a replica while joining or leaving the cluster.
+// checkSequencer transfers the leadership of the core group if this member has been unable to act as the sequencer for
+// three election timeouts. The sequencer evaluates writes for all groups. So a member cannot be the sequencer while it
+// lags far behind in a group, or while it lacks a replica because it is joining or leaving the cluster.
 func (g *leaderPlacer) checkSequencer() {
 	if g.backend.core.Status().Leader != g.id.MemberID || g.seq.isLocal.Load() && g.backend.hasAllReplicas() {
 		g.waitTicks = 0
@@ -226,21 +227,20 @@ func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	}
 }
 
-// abandonDeposed aborts the pending calls to a former sequencer. It does so only if core has a new leader and
-// the former sequencer is silent. Idempotent calls are then retried at the new sequencer. A write that was
-// already sent fails with an error.
+// abandonDeposed aborts the pending calls to a former sequencer, once the core group has a new leader and the former
+// sequencer has gone silent. Idempotent calls are then retried at the new sequencer. A write that was already sent
+// fails with an error.
 func (g *leaderPlacer) abandonDeposed() {
 	leader, now := g.backend.core.Status().Leader, g.network.ticks.Load()
 	if leader != g.leader[0] {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Give up on a member only if it had already been silent for more than half an election timeout when the new
-		// leader was elected. Silence that began later proves nothing, because followers send each other no raft
-		// messages.
+		// Abort the calls to a member only if it was already silent for more than half an election timeout when the new
+		// leader was elected. Later silence proves nothing, because followers send each other no raft messages.
 		//
-		// If the former sequencer responded until the election, keep waiting for it. It can report which writes had no
-		// effect.
+		// If the former sequencer responded until the election, keep waiting for it. It can still report which writes
+		// had no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

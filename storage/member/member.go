@@ -54,7 +54,7 @@ type Member struct {
 
 	// mirroring reports whether this cluster mirrors another, according to this member's replica of core.
 	mirroring atomic.Bool
-	// dropWarnings throttles the warnings about events that the revision line has dropped.
+	// dropWarnings throttles the warnings about watch events that [revline.Line] has dropped from its buffer.
 	dropWarnings throttle.Throttle
 	closing      sync.Once
 }

@@ -90,9 +90,11 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll sets lastHeard to the current tick for each connected member that has never sent this member a raft
-// message. Otherwise [network.isSilent] would never report such a member. A new sequencer calls expectAll because
-// followers send each other no raft messages, so it may never have heard from some members.
+// expectAll starts measuring the silence of each connected member that has never sent this member a raft message.
+// Otherwise [network.isSilent] would never report such a member.
+//
+// A new sequencer calls expectAll. Followers send each other no raft messages, so it might never have heard from some
+// members.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())

@@ -9,8 +9,8 @@ import (
 // The file PEERS lists the other members' peer URLs at the time of joining, one per line. Its name and layout are part
 // of the file format, and should not be changed.
 //
-// A joining member needs these URLs until it has received core's state. They are stored because the member may be
-// restarted before then, with flags that no longer list them.
+// A joining member needs these URLs until it has received the member list from the core group. If it restarts before
+// then, its flags might no longer list them.
 const peersName = "PEERS"
 
 // rememberPeers writes urls to the file PEERS. The file is durable once Bind has returned.

@@ -15,11 +15,11 @@ type promises struct {
 	backend *backend
 	network *network
 
-	// newest is nil until a promise has arrived.
+	// newest is the newest promise received from the sequencer, or nil if none has arrived.
 	newest atomic.Pointer[revline.Promise]
 }
 
-// send sends the current promise to the other members.
+// send sends the current [revline.Promise] to the other members.
 func (ps *promises) send() {
 	r := ps.backend.core.Replicas()
 	if ps.network.peers == nil || r.Alone() {

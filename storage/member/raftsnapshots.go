@@ -195,8 +195,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	return nil
 }
 
-// receivedRows holds the rows of a received snapshot. They stay in separate files until Commit adds them to the
-// state.
+// receivedRows holds the rows of a received snapshot. They stay in separate files until Commit ingests them into the
+// state database.
 type receivedRows struct {
 	*mvcc.Ingest
 	store *mvcc.Store

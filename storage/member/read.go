@@ -91,8 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// Fail if the request was checked against outdated records, such as an old version of the auth table. Compare the
-	// versions just before calling w.Begin. If w.Begin is never called, compare them after the read.
+	// The caller checked the request against a table, such as the auth table. Fail if that table has changed since
+	// then. Compare the versions just before calling w.Begin, or after the read if w.Begin is never called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -116,7 +116,8 @@ func (m *Member) RangeStream(
 
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// The sequencer need not confirm its epoch if the read is serializable, or if there is no other voter.
+	// The sequencer need not confirm that it is still the sequencer if the read is serializable, or if there is no
+	// other voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
@@ -139,7 +140,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // The compaction is in core's log, so wait for core too.
+			groups = groups.With(mvcc.CoreGroup) // Wait for the core group too: its log holds the compaction.
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {
@@ -173,7 +174,7 @@ func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
 // Revision returns the greatest revision that clients may see.
 func (m *Member) Revision() int64 { return m.backend.line.Present() }
 
-// Closed returns the greatest revision up to which everything is applied here.
+// Closed returns the greatest revision r such that this member has applied every change up to r.
 func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 
 // Compacted returns the compacted revision, or 0 if there never was a compaction.

@@ -54,7 +54,8 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints calls the sequencer until no more reads are waiting.
+// askPoints asks the sequencer for a [revline.Point], and passes the answer to all the reads that were waiting before
+// the call. It repeats this until no read is waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {

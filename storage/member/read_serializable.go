@@ -27,17 +27,17 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Read without waiting if this member has every change to these groups, up to the highest revision that it may have
-	// shown to clients. This applies only to a former sequencer, which has applied every write that it acknowledged.
-	// Other groups may still lag behind that revision (see [revline.Line.Closed]).
+	// A former sequencer can often read without waiting, because it has applied every write that it acknowledged. The
+	// groups being read must have applied every change up to the highest revision that this member may have shown to
+	// clients. Other groups can still lag behind (see [revline.Line.Closed]).
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member could not catch up to a revision that it has already reported to clients. Read at a revision up
-		// to which it has applied every change in these groups.
+		// This member could not catch up to a revision that it may already have shown to clients. Fall back to a
+		// revision up to which it has applied every change in these groups.
 		//
 		// The client may then see the header revision go backwards. But a read within one group never returns an older
 		// version of a key than an earlier read did.
@@ -70,8 +70,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck calls wait and returns its result, or returns errStuck if the member is stuck. At every tick it
-// interrupts wait, checks whether the member is stuck, and calls wait again.
+// unlessStuck calls wait and returns its result, or returns errStuck if this member has stopped catching up. At every
+// tick it interrupts wait, checks [readPath.isStuck], and calls wait again.
 func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)

@@ -192,7 +192,8 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	if !rc.unsettled.Load() {
 		return nil
 	}
-	// Entries are applied in order, so it is enough to wait for a new, empty entry.
+	// Propose an empty entry, and wait until it is applied. Entries are applied in order, so the outcome of the earlier
+	// change is then known.
 	var applied atomic.Bool
 	err := rc.proposeUntil(ctx, applied.Load, func() {
 		rc.backend.core.SpreadCommitIndex(func() {
@@ -391,8 +392,8 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	}
 }
 
-// reconcileWithCore completes changes that a crash has interrupted: it makes each group's replicas equal to
-// core's.
+// reconcileWithCore keeps the raft membership of every group equal to that of the core group. This completes any
+// membership change that a crash has interrupted.
 func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records is a cache of the tables of cluster records (storage/mvcc/records.go) in this member's replica of the core
-// group.
+// records caches the internal tables, such as the table of users or of alarms (see storage/mvcc/records.go). It reads
+// them from this member's replica of the core group.
 type records struct {
 	*env
 	backend *backend
@@ -123,9 +123,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// Holding rs.mu keeps stale rows from staying in the cache. The read below may miss a change that the core group is
-	// applying. But the group then invalidates the cached table, and needs rs.mu to do so. The invalidation therefore
-	// comes after this function has stored the rows.
+	// The read below may miss a change that the core group is applying, but the stale rows do not stay in the cache.
+	// The group invalidates the cached table after the change, and needs rs.mu to do so. We hold rs.mu, so the
+	// invalidation runs after we have stored the rows.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

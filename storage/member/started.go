@@ -15,7 +15,8 @@ import (
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.
-// REQUIRES: core's state is durable.
+//
+// REQUIRES: the core group's state is durable.
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {

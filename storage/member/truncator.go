@@ -91,9 +91,10 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes bounds the disk space of the log entries that are kept for slightly lagging replicas. The
-// limit counts the whole files that these entries keep on disk, not just the entries. The groups share the log
-// files, so one old entry of a quiet group could otherwise pin all later writes of the other groups.
+// maxCatchUpBytes limits the disk space used to keep log entries for slightly lagging replicas.
+//
+// The limit counts the full size of the log files that these entries keep on disk. The groups share the log files, so
+// one old entry of a quiet group could otherwise pin all later writes of the other groups.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.

@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). It is also called with an
-	// empty row name, to ask whether to keep the table's version. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). An empty row name stands for
+	// the table's version counter. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -43,18 +43,18 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's
-// revision a.At. Its cost grows with the number of changes after a.At, not with the number of keys.
+// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's revision
+// a.At. Its cost grows with the number of changes after a.At, not with the number of keys.
 //
-//  1. It drops the versions after a.At, with their index rows and times. It attaches the affected keys
-//     to their earlier leases again.
-//  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last decision,
-//     the members, and the records that a.Keep rejects. It keeps the byte counts and the progress of
-//     Scrub.
-//  3. It keeps the checkpoint's leases, because leases have no revision. A lease that was revoked after
-//     a.At may still have keys, because step 1 brought them back or because their group lagged. Adopt
-//     recreates such a lease with a minimal TTL, so that the keys expire. Snapshots in etcd's format do
-//     the same (storage/snapshot, noteLease).
+//  1. It drops the versions after a.At, their rows in the revision index, and the timestamps of those
+//     revisions. Each affected key is attached again to the lease that it had at a.At.
+//  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last multi-group
+//     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
+//     counts and the progress of [Store.Scrub].
+//  3. It keeps the checkpoint's leases, because leases have no revision. A key may refer to a lease that
+//     was revoked after a.At, because step 1 brought the key back or because the key's group lagged.
+//     Adopt recreates such a lease with a minimal TTL, so that the key expires. Snapshots in etcd's
+//     format do the same (see noteLease in storage/snapshot).
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key has a lease at revision ad.At, attach the key to it again. The code above deleted that attachment if
-	// the dropped version had the same lease.
+	// Attach the key to the lease that it had at revision ad.At, if any. If the dropped version had the same lease, the
+	// code above has just deleted that attachment.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -219,7 +219,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core performs step 2 of Adopt for the data that only the core group stores.
+// core drops the old cluster's data that only the core group stores: the members, and the records that ad.Keep rejects.
+// This is part of step 2 of [Adopt]. It also stores the new closed and compacted revisions.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {

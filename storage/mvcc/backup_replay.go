@@ -12,11 +12,11 @@ import (
 // Replay brings a restored backup forward by applying the changes that were made after it. It is not safe for
 // concurrent use.
 //
-// Call Adopt first to prepare the backup's state, and again with the new revision after Finish. The replay must run
-// before the raft logs are created.
+// Call [Adopt] twice: before the replay, to prepare the backup's state, and after [Replay.Finish], with the new
+// revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows batches the writes. rows.written counts the bytes that the replay has added to each group, until
-	// Replay.stores adds them to the group's Applied.Written.
+	// rows batches the writes, and counts the bytes written to each group in rows.written. Replay.stores adds each
+	// count to the group's Applied.Written, and resets it.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -38,8 +38,8 @@ func (r *Replay) Version(v *Version) error {
 	return nil
 }
 
-// Moment records when a revision was made. It does so in every group, because a version's time is looked up in the
-// version's own group, and m does not name the group.
+// Moment stores the time of revision m.Revision in every group. Readers look up a version's time in the version's own
+// group, and m does not say which group that is.
 func (r *Replay) Moment(m Moment) error {
 	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
 	for _, g := range r.rows.groups {

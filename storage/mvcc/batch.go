@@ -36,11 +36,11 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the lease attachments ('a' rows) of detached keys that a BulkDelete might still need. Commit
-	// checks each row, and deletes it if no BulkDelete needs it.
+	// detached holds lease attachments ('a' rows) whose deletion is postponed, because a BulkDelete might still need
+	// them. Commit deletes the ones that no BulkDelete needs.
 	detached map[string]struct{}
-	// staged holds the pieces received so far of an entry that was too long for the raft log and was split (see
-	// staged.go).
+	// staged holds the pieces of a split entry that have arrived so far. An entry is split if it is too long for the
+	// raft log (see staged.go).
 	staged [][]byte
 
 	// puts and deletes are the numbers of changes in the batch.
@@ -350,7 +350,8 @@ func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
 
-// SetEpochPosition sets the group's epoch and the number of its last entry.
+// SetEpochPosition sets the group's sequencer epoch, and the number of the last entry applied in that epoch. See
+// [Applied.Epoch].
 func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
 
 // SetCompleted records that the group has completed the multi-group decision with the given id.

@@ -46,7 +46,7 @@ func (d *BulkDelete) spans(key []byte) bool {
 	return bytes.Compare(d.First, key) <= 0 && bytes.Compare(key, d.Last) <= 0
 }
 
-// Deletes reports whether d deletes the version of key with the given head.
+// Deletes reports whether d deletes the version of key whose metadata is h.
 func (d *BulkDelete) Deletes(key []byte, h Head) bool {
 	return h.Mod < d.Rev.Main && (d.Lease == 0 || d.Lease == h.Lease) && d.spans(key)
 }
@@ -171,8 +171,8 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator, and returns it with the list of pending BulkDeletes. The iterator might not see their
-// tombstones, which are written later.
+// view opens an iterator, and also returns the pending BulkDeletes. Their tombstones are not all written yet, so the
+// iterator might still see the keys that they deleted.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
@@ -241,7 +241,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	b.store.noteBulk(d) // LastBulk must include d before its rows are committed.
+	b.store.noteBulk(d) // Raise [Store.LastBulk] before d's rows are committed.
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }

@@ -109,7 +109,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// The keys cannot be counted while a long entry is only partly written.
+	// A very large log entry is written in several batches (see [Store.IsLong]). The keys cannot be counted until its
+	// last batch is written.
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err

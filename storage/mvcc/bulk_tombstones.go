@@ -19,7 +19,8 @@ type bulkKeys struct {
 	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
 	// range.
 	scan *Scanner
-	// attached iterates over the lease's attachments ('a' rows). It is set only if d deletes a lease's keys.
+	// attached iterates over the 'a' rows, which list the keys attached to the lease. It is set only if d deletes a
+	// lease's keys.
 	attached *engine.Iterator
 	// data is the iterator for looking up the versions of the lease's keys.
 	data *engine.Iterator
@@ -37,8 +38,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d. It clones the given engine iterator, so both iterators read the same
-// view. pending must list every earlier BulkDelete that is unfinished in that view.
+// bulkKeys returns an iterator over the keys of d that have no tombstone yet. It clones the given engine iterator, and
+// so reads the same state of the database.
+//
+// REQUIRES: pending includes every BulkDelete before d that still lacks tombstones in that state.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }
@@ -233,7 +236,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Include stale lease attachments, left while d was pending.
+	keys.visitSpared = true // Visit skipped keys too, to delete their stale lease attachments.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -325,10 +328,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether the key at seek was put with the given lease at or after minRev. If so, the 'a' row
 // that attaches the key to the lease may still be needed.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions, newest first, up to and including the first one at or below the applied revision.
+	// Check the key's versions, newest first. Stop after the first version that is at or below the applied revision.
 	//
-	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
-	// The rest of that entry may contain a BulkDelete that needs the 'a' row. The caller cannot see that BulkDelete yet
+	// The newest version alone is not enough, because it may come from a large raft entry that is only partly applied.
+	// The rest of that entry may hold a BulkDelete that needs the 'a' row. The caller cannot see that BulkDelete yet
 	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())

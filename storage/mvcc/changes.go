@@ -192,7 +192,7 @@ func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	return nil
 }
 
-// cloneForData returns an iterator over the 'k' table in the given iterator's view.
+// cloneForData returns an iterator over [tableData] that sees the same state of the database as the given iterator.
 func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableData)
 	data, err := it.Clone(engine.CloneOptions{

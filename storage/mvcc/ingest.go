@@ -254,8 +254,8 @@ func (in *Ingest) Applied() Applied { return in.applied }
 // ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns the scrubbed revision of the received rows. The sender's [Store.Scrub] has deleted compacted
-// versions up to this revision, so older versions may be missing. The result is valid after the last chunk.
+// Scrubbed returns the revision up to which the sender's [Store.Scrub] has deleted compacted versions. Older versions
+// may be missing from the received rows. The result is valid after the last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
 // Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called more than once.

@@ -23,9 +23,11 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the minimum TTL, in seconds, of a lease whose stored TTL is 0. Release c6eac26 could set the TTL to 0 when
-// it wrote a lease checkpoint. By default only leases longer than 300 seconds get checkpoints, so the lost TTL was at
-// least that long.
+// lostTTL is the TTL, in seconds, to assume for a lease whose stored TTL is 0. If the lease's remaining time is longer,
+// that time is used instead.
+//
+// Release c6eac26 could overwrite the TTL with 0 when it wrote a lease checkpoint. By default only leases longer than
+// 300 seconds get checkpoints, so the lost TTL was at least that long.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

@@ -30,8 +30,8 @@ const (
 	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
 	// Store.Restored.
 	metaRestored = "restored"
-	// metaUnfinished exists only while a long entry is partly applied (long_entry.go). It holds the highest revision
-	// written for that entry so far, as an 8-byte number.
+	// metaUnfinished holds the highest revision written so far by a partly applied log entry, as an 8-byte number. The
+	// row exists only while a large entry is being applied in several batches (see long_entry.go).
 	metaUnfinished = "unfinished"
 )
 
@@ -41,8 +41,8 @@ type Applied struct {
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the epoch of the group's last fence, the entry with which a sequencer begins its epoch. Number is the
-	// number of the last entry applied in that epoch (docs/protocol.md, 2).
+	// Epoch is the sequencer epoch of the group's last fence. A fence is the log entry that begins an epoch. Number
+	// identifies the last entry applied in that epoch (docs/protocol.md, 2).
 	Epoch, Number uint64
 	// Completed is the ID of the last decision that this group has carried out. A decision is an entry in the core
 	// group's log that commits a multi-group change (see [Store.Decision]).

@@ -158,14 +158,14 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes the stale lease attachments ('a' rows) of group g. It also records in the core group which leases g
-// uses.
+// attach deletes the lease attachments ('a' rows) of keys in group g that were later detached or deleted. It also
+// records, in the core group, each lease that still has keys in g.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	var joined int64 // the lease of the last join row written; attachments arrive sorted by lease
+	var joined int64 // the last lease recorded in core; leases arrive in sorted order
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil

@@ -30,9 +30,11 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the revision from which the store is complete: Scrub has deleted no version that was current at
-// or after that revision. Unlike [Store.Scrubbed], the result rises before Scrub deletes the versions. Call it after a
-// read to learn from which revision that read was complete.
+// CompleteFrom returns the revision from which the store's history is complete. Scrub has deleted no version that was
+// current at or after that revision.
+//
+// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller that calls CompleteFrom
+// after a read knows that the read missed nothing from that revision on.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -66,8 +68,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits the size of one round of Scrub (see scrubSome), in steps of stepRows rows. Larger rounds are
-// faster, because more of their lookups hit the same Pebble block.
+// roundSteps limits one round of Scrub (see scrubSome) to about roundSteps*stepRows changes. Larger rounds are faster,
+// because more of their lookups hit the same Pebble block.
 const roundSteps = 32
 
 // scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
@@ -155,8 +157,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare lists the next changes, and finds the versions that they have replaced. limit is the approximate
-// maximum number of changes.
+// prepare selects the changes for this scrub round, and finds the version that each change has replaced. limit is the
+// approximate maximum number of changes.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -180,8 +182,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
 var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
 
-// withinKeeperLimit runs fn so that the round stays within [Keeper.MaxRoundBytes]. The argument of fn is the number of
-// changes to examine, and is at most limit. If fn returns errTooMuch, it is called again with a lower number.
+// withinKeeperLimit calls fn with the number of changes that the round should examine, which is at most limit. If fn
+// returns errTooMuch, the round would exceed [Keeper.MaxRoundBytes], and withinKeeperLimit retries with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -334,8 +336,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	return nil
 }
 
-// keep passes the version at the iterator to the [Keeper], if the Keeper wants it. A compaction at revision freedAt or
-// higher frees the version.
+// keep offers the iterator's current version to the [Keeper], which can save it in the history. freedAt is the lowest
+// compaction revision that removes this version.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, freedAt) {

@@ -23,8 +23,7 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong shortens the round so that it ends at revision main-1. It is called if revision main has too many changes for
-// one round.
+// cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
 	// If main is the first revision left to scrub, leave the round empty. [Store.scrubLong] will handle that revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {

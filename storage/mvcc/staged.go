@@ -39,7 +39,8 @@ func (b *Batch) Unstage() error {
 // Staged returns the stored pieces of an incomplete entry; see [Batch.Stage]. Only the applying goroutine may call it.
 func (s *Store) Staged() [][]byte { return s.staged }
 
-// StagedBytes returns the total size of the staged pieces. Any goroutine may call it.
+// StagedBytes returns the total size of the stored pieces of an incomplete entry; see [Batch.Stage]. Any goroutine may
+// call it.
 func (s *Store) StagedBytes() int64 { return s.stagedBytes.Load() }
 
 func (s *Store) setStaged(pieces [][]byte) {

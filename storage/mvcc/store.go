@@ -68,7 +68,8 @@ type Store struct {
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
-	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
+	// staged holds the pieces of an incomplete entry. An entry arrives in pieces if it is too long for the raft log
+	// (see staged.go). The applying goroutine owns this field.
 	staged      [][]byte
 	stagedBytes atomic.Int64
 	// unfinished is the highest revision written so far for a partly applied long entry (see [Store.IsLong]), or 0. It
@@ -277,7 +278,8 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	var keyBuf, upperBuf [256]byte
 	seek := s.group.dataSeek(keyBuf[:0], key, rev)
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// Extend the bound to the dataPrefix of key+"\x00". That is the first engine key after all versions of key.
+	// Append another 0x00, which turns the bound into dataPrefix(key+"\x00"). That is the first engine key after all
+	// versions of key.
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {

@@ -48,7 +48,7 @@ type verifier struct {
 
 	// key is the user key whose versions are being checked, newest first.
 	key []byte
-	// newer is the version that was checked just before the current one.
+	// newer is the previously checked version. A key's versions are checked newest first.
 	newer version
 }
 
@@ -83,8 +83,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// v.revsFound counts the rows of the revision index ('r' rows) that belong to a stored version. If that is
-			// all of them, skip the search for stray rows.
+			// Search the revision index ('r' rows) for stray rows, unless every row has already been matched to a
+			// stored version. v.revsFound counts the matched rows.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -265,7 +265,7 @@ func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	return err
 }
 
-// attachment checks that a key with a lease has its 'a' row.
+// attachment checks that a key with a lease has an entry in the lease index (an 'a' row).
 func (v *verifier) attachment(user []byte, lease int64) error {
 	if lease == 0 {
 		return nil
@@ -402,8 +402,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	}
 	defer func() { _ = it.Close() }()
 	// last is the version most recently passed to fn. A pending BulkDelete may have deleted it without writing a
-	// tombstone yet. In that case the closure below passes a synthetic tombstone to fn. That tombstone has no
-	// sub-revision.
+	// tombstone yet. If so, the closure below passes fn a synthetic tombstone, which has no sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

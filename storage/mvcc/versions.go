@@ -28,11 +28,11 @@ func (s *Store) Versions(
 // ErrNoTombstones means that a BulkDelete still lacks tombstones.
 var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
 
-// VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or
-// a copy of it.
+// VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or a copy
+// of it.
 //
-// db must have all tombstones of the bulk deletes in span, up to revision upTo. If any are missing, VersionsIn
-// returns ErrNoTombstones without calling fn.
+// A [BulkDelete] writes its tombstones in the background. If db still lacks such tombstones for span, at or below
+// revision upTo, VersionsIn returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)

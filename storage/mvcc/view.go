@@ -20,8 +20,7 @@ type View struct {
 	Revision int64
 	// Compacted is the compacted revision, or 0.
 	Compacted int64
-	// Scrubbed is the revision that Scrub has reached, or 0. The rows freed by compactions up to this revision have
-	// been deleted.
+	// Scrubbed is the revision up to which Scrub has deleted the compacted versions, or 0.
 	Scrubbed int64
 	applied  Applied
 }
@@ -100,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Reads at or above v.Compacted are safe. s.Compacted() and scrubbed are read after the view was opened, so
-		// they cover every compaction that has deleted versions from the view.
+		// Raise v.Compacted, so that reads at or above it are safe. Both s.Compacted() and scrubbed were read after the
+		// view was opened. They therefore reflect every compaction whose deletions the view can see.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

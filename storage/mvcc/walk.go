@@ -42,8 +42,8 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys is set if this storeWalk follows a pending [BulkDelete] instead of revs. It yields the deleted keys that
-	// have no tombstone yet.
+	// keys yields the keys that a pending [BulkDelete] has deleted, but that have no tombstone yet. If keys is set,
+	// this storeWalk iterates over it instead of revs.
 	keys *bulkKeys
 	sub  int64
 }
@@ -96,9 +96,10 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: these tombstones can get sub-revisions that are too low, but they still sort correctly among the other
-		// changes. The numbering continues from d's last written tombstone. It does not count the unwritten tombstones
-		// of keys before span.
+		// Number the unwritten tombstones of the bulk delete d, continuing from its last written one.
+		//
+		// NB: the numbering does not count the unwritten tombstones of keys before span, so the sub-revisions can be
+		// too low. The tombstones still sort correctly among the other changes.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -391,7 +391,7 @@ func (s *inbound) answer(answers []record) {
 			continue // This answer is queued, although an earlier one did not fit.
 		}
 		if r.kind == recordFailure {
-			s.cut() // The caller gets ErrUnknown.
+			s.cut() // Even the failure cannot be queued. The caller gets ErrUnknown.
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.
@@ -408,7 +408,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken decrements s.count for each answer in batch. The writer calls it after taking batch from the outbox.
+// repliesTaken stops counting the answers in batch against Config.MaxCalls. The writer calls it after taking batch from
+// the outbox.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

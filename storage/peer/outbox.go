@@ -33,15 +33,16 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the newest notice that could not replace nextNotice because noticePinned was set.
+	// newerNotice holds the latest notice that arrived while nextNotice was pinned (see noticePinned).
 	newerNotice notice
-	// noticePinned keeps a new notice from replacing nextNotice. It is set if a frame is built while nextNotice still
-	// waits for earlier records.
+	// noticePinned keeps a new notice from replacing nextNotice. It is set when a frame has to leave out nextNotice
+	// because earlier records are still queued.
 	//
-	// Each new notice waits for all records that are already queued. Without pinning, a steady stream of notices could
-	// keep replacing each other, and none would be sent.
+	// A notice is sent only after all records that were queued before it. Without pinning, a steady stream of notices
+	// could keep replacing each other, and none would be sent.
 	noticePinned bool
-	// urgent is set if something must be sent without delay. armed is set while lazy records wait for outbox.timer.
+	// urgent is set if something must be sent without delay. armed is set while outbox.timer is running for records
+	// that can be delayed (see outbox.push).
 	urgent, armed bool
 	idle, closed  bool
 }
@@ -182,7 +183,7 @@ func (o *outbox) withdraw(c *pendingCall) bool {
 	return true
 }
 
-// wait blocks until records or a notice are due to be sent. It returns false if the outbox is closed.
+// wait blocks until it is time to send the queued records or a [notice]. It returns false if the outbox is closed.
 func (o *outbox) wait() bool {
 	for {
 		o.mu.Lock()
@@ -241,8 +242,8 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing is left to send. No notice is left either: a notice waits only for earlier records, so
-		// takeNoticeLocked has just taken the newest one, if there was any.
+		// Nothing is left to send, not even a [notice]. With the queue empty, every notice was due, so takeNoticeLocked
+		// has taken the newest and discarded any other.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

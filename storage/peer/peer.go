@@ -29,7 +29,8 @@ type peer struct {
 	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
 	// from this channel.
 	callbacks chan *callback
-	// callingBack is a semaphore that limits the concurrent callbacks to the member.
+	// callingBack is a semaphore that limits the concurrent connections that this member opens at the other member's
+	// request. See [peer.callBack].
 	callingBack chan struct{}
 
 	// session is the current connection, or nil if there is none. It is written under mu.
@@ -132,8 +133,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline delays Handler.Lost, to give the peer time to dial us again. It is set when a callback
-		// connection breaks. The peer dials such a connection at our request (see callback.go), so it might still be
+		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
+		// breaks, to give the peer time to dial us again (see callback.go). A peer that had to dial us might still be
 		// running even though its URLs refuse our connections.
 		graceDeadline time.Time
 	)

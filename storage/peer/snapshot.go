@@ -108,8 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for a snapshot, by dialing or by asking for a callback.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the peer had to dial this member for raft messages (see [callback]), first ask it to do the same for the
-	// snapshot.
+	// If raft messages use a connection that the peer dialed at this member's request (a [callback]), try a callback
+	// first for the snapshot too.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {

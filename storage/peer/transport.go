@@ -283,8 +283,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// Do not add the peer if this member has no peers yet. In that case this member is still joining, and will soon get
-	// the URLs of all peers, so it can dial them itself.
+	// Do not add the peer if this member has no peers yet. Such a member is still joining the cluster. It will soon
+	// learn every peer's URLs, and can then dial them itself.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)
@@ -354,8 +354,8 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify queues a notice after all earlier messages. An unsent notice is kept until there is a connection, or until a
-// newer notice replaces it.
+// Notify sends payload to a member as a notice: a one-way message that a newer notice can replace until it is sent. The
+// notice is queued after all earlier messages. If there is no connection, the newest notice is kept until there is one.
 //
 // The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {

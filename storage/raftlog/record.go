@@ -127,7 +127,7 @@ type item struct {
 	position Position
 	// last is the position of the log's last entry. Only an itemState has it.
 	last Position
-	// from is the number of the oldest needed segment. Only an itemFrom has it.
+	// from is the number of the oldest segment that is still needed. It is set only if kind is itemFrom.
 	from      uint64
 	hardState []byte
 	// entry is the location of an itemEntry.

@@ -73,12 +73,12 @@ type Line struct {
 	// when that epoch ends, and rises if more of the epoch's revisions are applied afterwards. A later sequencer hands
 	// out only greater revisions. ownRevision is 0 while this member is the sequencer.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). A report
-	// does not raise Line.present while this member is itself the sequencer. Line.present catches up when this member's
-	// epoch ends.
+	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
+	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
+	// Present catches up with seenRevision when this member's epoch ends.
 	seenRevision int64
-	// multiOutstanding holds the outstanding revisions of multi-group requests. These requests concern the groups
-	// in multiGroups.
+	// multiOutstanding holds the revisions that were handed out to multi-group requests, until all groups have applied
+	// them. multiGroups is the set of groups that these requests may change.
 	multiOutstanding []int64
 	multiGroups      mvcc.GroupSet
 	promises         []Promise
@@ -175,8 +175,9 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// A later sequencer has reported a revision that this member has not applied yet (see
-			// [Line.ObserveRevision]). Beginning this epoch would wrongly mark that revision as closed (fully applied).
+			// This epoch is out of date: a newer sequencer has reported a revision that this member has not applied
+			// (see [Line.ObserveRevision]). If the epoch began, [Line.Closed] would wrongly report that revision as
+			// fully applied.
 			return
 		}
 		ok = true
@@ -187,7 +188,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 	return ok
 }
 
-// End ends this member's epoch. Outstanding revisions may or may not be applied.
+// End ends this member's epoch as the sequencer. Revisions that it has handed out but not yet applied have an unknown
+// outcome.
 func (l *Line) End() { l.update(l.endLocked) }
 
 func (l *Line) endLocked() {
@@ -312,9 +314,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records that a revision from this member's epoch was applied after the epoch ended. It raises
-// [Line.Present], the greatest revision that a response may show, because the revision's request will still be
-// answered.
+// appliedAfterEpochLocked records a revision that this member assigned as the sequencer, but that was applied only
+// after its epoch ended. The request that created the revision will still be answered. So this method raises
+// [Line.Present], the greatest revision that a response may show.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -401,9 +403,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member still acts as the sequencer. Do not raise
-		// l.present until this member's epoch ends. On a sequencer, findClosedLocked computes [Line.Closed] from
-		// l.present. Raising it now could move Closed past revisions that this member has not applied.
+		// This member still acts as the sequencer, although a newer sequencer has reported the revision. Leave
+		// l.present unchanged until this member's epoch ends. A sequencer derives [Line.Closed] from l.present (see
+		// findClosedLocked), so raising it now could make revisions count as applied when they are not.
 		return
 	}
 	l.raisePresent(revision)

@@ -52,8 +52,8 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed records a gap in the events that ends at revision, and drops the queued events up to that revision. It does
-// nothing if revision is at or below closed, the limit up to which events are published.
+// missed records that some events at or below revision are unavailable, and drops all queued events up to that
+// revision. It does nothing if revision <= closed, because those events are already published.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -159,7 +159,7 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the bulk deletes at or below the closed revision, along with all events up to the last
+// takeBulk removes and returns the bulk deletes whose revision is at most closed, along with all events up to the last
 // of these deletes. Each revision that has a bulk delete gets its own [publication].
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
@@ -244,11 +244,11 @@ func (q *eventQueue) drop(m *merge, n int) {
 }
 
 // next returns the queue with the oldest event, or nil if no event is at or below the closed revision. The caller may
-// take that queue's events up to, but not including, end. Those events are closed, and precede the events of all other
-// queues.
+// take that queue's events before position end. These events are at or below the closed revision, and precede the
+// events of all other queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Find the queue with the oldest event. end starts just past the closed revision, and drops to the earliest event
-	// in any other queue.
+	// Find the queue with the oldest event. end is the position of the earliest event in any other queue, but at most
+	// the start of revision closed+1.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

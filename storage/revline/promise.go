@@ -16,7 +16,8 @@ type Promise struct {
 	Indexes []uint64
 }
 
-// maxPromises limits how many promises can wait for their indexes to be applied.
+// maxPromises limits the number of pending promises. A [Promise] is pending until this member has applied the logs up
+// to Promise.Indexes.
 const maxPromises = 64
 
 // Promise returns a [Promise] for the current closed revision and the groups' log indexes. It returns false if this
@@ -53,8 +54,9 @@ func (l *Line) AddPromise(p Promise) {
 	})
 }
 
-// closedByPromisesLocked returns the highest revision that the sequencer's promises prove to be closed on this member,
-// or 0. A [Promise] counts only once this member has applied each group's log up to the index in that promise.
+// closedByPromisesLocked returns the highest [Promise.Closed] among the usable promises, or 0 if there is none. A
+// promise is usable once this member has applied each group's log up to the index in [Promise.Indexes]. The member then
+// has every change up to the promised revision.
 //
 // It also drops the promises for revisions at or below the result.
 func (l *Line) closedByPromisesLocked() int64 {

@@ -133,13 +133,15 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
-// to the given revision. It returns false while the member is still the sequencer. It also returns false if the
-// revision is above the last applied revision of the member's own epoch.
+// to the given revision.
+//
+// It returns false while the member is still the sequencer. It also returns false if the revision is above the last one
+// that the member applied from its own epoch. A later sequencer may have made changes above that point.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// This member knows of every revision up to l.ownRevision, because later sequencers assign only higher ones. So a
-	// change in that range has been applied here unless it is still listed as outstanding.
+	// Later sequencers assign only revisions above l.ownRevision, so this member knows of every change up to that
+	// revision. It has applied each of those changes, except the ones that are still listed as outstanding.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers the Kubernetes resources that a [Table] assigns to raft groups other than the core group. All other
-// keys share the number [Other], so clients cannot add numbers by writing keys. A Resources value is immutable, and is
-// safe for concurrent use.
+// Resources gives a number to each Kubernetes resource that a [Table] routes to a raft group other than the core group.
+// All other keys share the number [Other], so the set of numbers does not depend on the keys that clients write. A
+// Resources value is immutable, and is safe for concurrent use.
 type Resources struct {
 	table *Table
 	names []string
@@ -30,8 +30,8 @@ func (t *Table) Resources() *Resources {
 		if t.owners[i] == mvcc.CoreGroup {
 			continue
 		}
-		// A border can lack the trailing slash, as in /registry/pods. Add it, so that both forms get the same resource
-		// name.
+		// border is the first key of a routed range. It may lack the trailing slash, as in /registry/pods. Add the
+		// slash, so that /registry/pods and /registry/pods/ get the same resource name.
 		name := Prefix(t.prefix).ResourceName(strings.TrimSuffix(string(border), "/") + "/")
 		n := slices.Index(r.names, name)
 		if n < 0 {

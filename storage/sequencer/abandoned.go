@@ -69,7 +69,7 @@ type survey struct {
 	lowestRevision map[uint64]int64
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds that change's revisions in each group other than core.
+	// decision holds the revisions of the change decisionID, by group. It omits the core group.
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
 	// decision, and the unapplied completions.
@@ -88,7 +88,8 @@ type loggedWrite struct {
 	index, epoch uint64
 	// completed is the ID of the last multi-group change that the group completes before this entry.
 	completed uint64
-	// byGroup holds the entry's revisions in each group that it changes. Only a decision changes several groups.
+	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
+	// change ([group.KindDecision]) has revisions in several groups.
 	byGroup map[mvcc.GroupID][]int64
 	// revisions holds all of the entry's revisions, sorted. It is not empty.
 	revisions []int64
@@ -181,7 +182,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	return false, nil
 }
 
-// revisionsByGroup returns the revisions in a decision's encoded effects on the groups other than core.
+// revisionsByGroup returns the revisions that a multi-group change creates in each group other than core. encoded holds
+// the change's effects on those groups, as stored in a [group.KindDecision] entry.
 func revisionsByGroup(encoded []byte) (map[mvcc.GroupID][]int64, error) {
 	effects, err := decodeEffects(encoded)
 	if err != nil {

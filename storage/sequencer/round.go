@@ -60,7 +60,7 @@ type round struct {
 	coreEffects []byte
 	// encodedEffects is otherEffects, encoded for core's log.
 	encodedEffects []byte
-	// otherEffects holds a decision's effects on the other groups.
+	// otherEffects holds the round's effects on the groups other than core.
 	otherEffects []evaluate.GroupEffects
 	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
 	evalCtx context.Context
@@ -141,16 +141,16 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: find the request's groups here, not when it is enqueued. Revoking a lease touches every group that has
-		// keys on that lease, and a round can add such a group while the request waits. No round is running now, so the
-		// set cannot grow.
+		// NB: find the request's groups now, not when it is enqueued. A lease revocation needs every group that has
+		// keys on the lease, and an earlier round can add such a group while the request is in the queue. No round is
+		// running now, so the set of groups cannot grow.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold the core group last (see Group.Hold). It can then keep working while the other groups finish their requests
-	// in flight.
+	// Put the core group on hold last (see Group.Hold), so that it keeps working while the other groups finish their
+	// in-flight requests.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -181,11 +181,12 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	}
 }
 
-// evaluateLocked starts the round's evaluation once its groups are held.
+// evaluateLocked starts to evaluate the round's requests. It is called once all of the round's groups are on hold (see
+// [group.Group.Hold]).
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
-		rd.calls = nil // The round stays current until the caller of Pause resumes it.
+		rd.calls = nil // The groups stay held until Pause's caller calls resume.
 		return
 	}
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -236,8 +237,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch ended during the evaluation. The next epoch cannot begin while a round is being evaluated,
-		// so it may have been waiting. Try to begin it now.
+		// The round's epoch ended during the evaluation. The next epoch cannot begin while an evaluation is running, so
+		// try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -311,8 +312,9 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked commits a round that changes several groups. It first logs all the changes in core (the decision). It
-// then logs each other group's part in that group (a completion).
+// decideLocked commits a round that changes several groups. It takes two steps:
+//  1. It writes all the changes to the core group's log, in one entry called the decision.
+//  2. It writes each other group's changes to that group's log, in an entry called a completion.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()

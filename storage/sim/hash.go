@@ -21,9 +21,9 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on how far the store was compacted when the hash was computed. If the requested revision is the
-	// compacted one, the store may return a hash saved before the last compaction. In that case, try every earlier
-	// compaction too.
+	// A hash depends on how far the store was compacted when the hash was computed. If the last compaction was at the
+	// requested revision, the store may return a hash that it saved earlier. In that case, try every past compacted
+	// revision.
 	if revision == m.compacted {
 		before = m.compactions
 	}

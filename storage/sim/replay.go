@@ -288,9 +288,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
 }
 
-// place checks the queued calls that could have run at the model's current revision, and removes them from their
-// workers' queues. In each queue, it stops at the first call that needs a later revision or that might have created
-// one.
+// place checks and dequeues the calls that could have run at the model's current revision. It takes each worker's calls
+// in order. It stops at the first call that needs a later revision, or that might have created a new revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -406,7 +405,8 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		// Copy the TTL even if the model has the lease, which may have been revoked and granted again.
+		// Copy the TTL even if the model already has this lease ID. The lease may have been revoked and granted again
+		// with another TTL.
 		if isUncertain(id) {
 			if m.leases[id], _, err = t.Lease(id); err != nil {
 				return err

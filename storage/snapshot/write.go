@@ -22,7 +22,7 @@ const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
 type Source struct {
-	// View provides the keys, the leases, and core's applied position.
+	// View provides the keys, the leases, and the position up to which the core raft group has applied its log.
 	View *mvcc.View
 	// Voters, Learners, Members and Removed describe the current and the former members.
 	Voters, Learners []uint64

@@ -52,9 +52,10 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is false for a gap.
 	Covered bool `json:"covered"`
-	// From is the start of the span. This moment can always be restored, even if the span describes a gap.
+	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
-	// To is the end of the span. This moment can be restored, unless the span is a gap at the end of its backup.Line.
+	// To is the end of the period or gap. This point can be restored, unless it ends a gap at the end of its
+	// [backup.Line].
 	To backup.Point `json:"to"`
 }
 

@@ -22,19 +22,20 @@ const (
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the load must be low before the headroom shrinks.
+	// calmTime is how long the garbage collector must stay below calmRate and calmMarking before the headroom shrinks.
 	calmTime = 5 * time.Second
 	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
 	// below calmRate, the headroom may shrink.
 	busyRate, calmRate = 4.0, 1.0
-	// These rates are in bytes marked by the GC per second. Above busyMarking, the headroom grows. It can shrink only
-	// below calmMarking.
+	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
+	// headroom grows if the work exceeds busyMarking. It can shrink only if the work is below calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
-// pacer chooses the heap's headroom. It is not safe for concurrent use.
+// pacer chooses the heap's headroom: how much may be allocated between two garbage collections. It is not safe for
+// concurrent use.
 //
-// Go's default headroom equals the live heap. This default has two drawbacks:
+// By default, Go lets the heap grow to twice its live size. This has two drawbacks:
 //   - A small heap is collected many times a second. The collections shrink the stacks of waiting calls, and take a
 //     third of a get request's CPU time.
 //   - A large, stable heap takes twice the memory that it needs.

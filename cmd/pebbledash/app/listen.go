@@ -25,8 +25,7 @@ type Listener struct {
 	// Group is the raft group given for this URL in --group-listen-client-urls, or "". Even if Group is set, the
 	// listener serves the keys of all groups.
 	Group string
-	// Either is set only on a listener that accepts both TLS and plain text. It holds that listener's TLS
-	// configuration.
+	// Either holds the TLS configuration if the listener accepts both TLS and plain text. Otherwise it is nil.
 	Either *tls.Config
 }
 
@@ -86,8 +85,8 @@ func listenOne(u url.URL) (net.Listener, error) {
 	return entrance.Listen(l), nil
 }
 
-// removeStaleSocket removes a socket file left by a killed process. It fails unless the socket refuses
-// connections.
+// removeStaleSocket removes a socket file left by a killed process. A socket counts as stale only if it refuses
+// connections. If any other file exists at path, removeStaleSocket returns an error.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {

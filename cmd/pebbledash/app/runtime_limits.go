@@ -64,7 +64,8 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide up the memory limit. With a limit of 2 GiB or more, the flags keep their defaults.
+// These constants divide the memory limit among the caches, the memtables and the heap. A limit of 2 GiB or more does
+// not lower the default of any memory flag.
 const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8

@@ -39,7 +39,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			_ = flags.Set("wal-dir", "") // Unused; restore would reject it as outside the staging directory.
+			_ = flags.Set("wal-dir", "") // Unused, and restore would reject it once --data-dir changes below.
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {

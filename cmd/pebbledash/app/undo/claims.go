@@ -42,7 +42,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // The selection may omit the StatefulSet's claims.
+			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // A narrow selection might leave out the StatefulSet's claims.
 				s.Risk = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 			}
 		}
@@ -52,8 +52,9 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that would recreate the given PersistentVolumeClaim, empty, if it were
-// missing. A maker is either a StatefulSet, or a custom resource that owns the claim directly or indirectly.
+// makers returns the steps that restore the objects that can create the given PersistentVolumeClaim. If the claim is
+// missing, such an object creates a new, empty one. A maker is either a StatefulSet or a direct or indirect owner of
+// the claim, such as a custom resource.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -79,8 +80,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An onDemand claim is restored only if the plan also restores its namespace or a workload that uses it. In
-		// that case, clear onDemand and treat it like any other claim.
+		// Skip an onDemand claim unless the plan also restores its namespace or a workload that uses it. In that case,
+		// clear onDemand and treat it like any other claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -188,8 +189,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume. Kubernetes
 // cannot rebind a claim.
 //
-// A volume cannot shrink, so the step restores the old requested size only if it exceeds the volume's capacity.
-// Otherwise the current requested size stays, and isGrowing reports whether the volume has yet to grow to it.
+// The step restores the claim's old storage request only if that request exceeds the volume's capacity, because a
+// volume cannot shrink. Otherwise the step keeps the current request. In that case, isGrowing reports whether the
+// volume is still smaller than the current request.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

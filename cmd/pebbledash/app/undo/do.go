@@ -127,7 +127,7 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // for fields set by the user.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // controllers' entries; the recreated object keeps their values
+	var kept []metav1.ManagedFieldsEntry // controllers' entries, whose fields the recreated object keeps
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {

@@ -31,8 +31,8 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 
 // forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// The control plane normally assigns these fields, so restore one only if a person set it. For a Service, any field
-	// manager is enough, because an automatically assigned value has none.
+	// Restore these fields only if a person set them, because the control plane normally assigns them. For a Service,
+	// any field manager counts as a person, because an automatically assigned value has no manager.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)

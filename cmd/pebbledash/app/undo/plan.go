@@ -156,8 +156,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version (c.Last) in place of the live object, if it is comparable with the old version
-	// (c.Was). They are comparable if they have the same API version, and decoding drops the same parts of both (see
+	// Treat the newest stored version (c.Last) as the live object, but only if it can be compared with the old version
+	// (c.Was). Both must have the same API version. Decoding must also lose the same parts of each (see
 	// [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
@@ -227,8 +227,8 @@ func undeclaredReason(by owners) string {
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// setDesiredManifest sets the manifest that a step will write, and the step's Reason. It returns the fields that keep
-// their current values.
+// setDesiredManifest sets s.After, the manifest that the step will write, and s.Reason. It returns the object's fields
+// that the step will leave at their current values.
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
@@ -298,7 +298,8 @@ func (p *Plan) prepareUpdate(s *Step) {
 	}
 }
 
-// hasStuckRollout reports whether s reverts the template of a StatefulSet that waits for an unready pod.
+// hasStuckRollout reports whether s reverts the pod template of a StatefulSet whose rollout is blocked by an unready
+// pod.
 func (s *Step) hasStuckRollout() bool {
 	ready, _ := nested(s.newest, "status", "readyReplicas").(int64)
 	pods, _ := nested(s.newest, "status", "replicas").(int64)

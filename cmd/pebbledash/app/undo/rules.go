@@ -38,7 +38,7 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the lowest [Specificity] at which the user's selection bypasses the rule.
+	// override is the minimum [Specificity] that the user's selection needs to bypass the rule.
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
@@ -213,8 +213,8 @@ func isBare(obj *unstructured.Unstructured) bool {
 	return len(obj.Object) == apiVersionKindAndMetadata && len(obj.GetLabels())+len(obj.GetAnnotations()) == 0
 }
 
-// helmRelease returns the name and namespace of the release if obj is one of Helm's release records. Otherwise it
-// returns "".
+// helmRelease returns "NAME -n NAMESPACE" for the Helm release that obj records. It returns "" if obj is not one of
+// Helm's release records.
 func helmRelease(obj *unstructured.Unstructured) string {
 	if labels := obj.GetLabels(); labels["owner"] == "helm" && strings.HasPrefix(obj.GetName(), "sh.helm.release.") {
 		return labels["name"] + " -n " + obj.GetNamespace()
