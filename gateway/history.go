@@ -163,7 +163,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request for a namespace: the "+
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot filter the history by namespace: the "+
 				"namespace must not contain a slash, and the key must be kube-apiserver's --etcd-prefix with a "+
 				"trailing slash, such as /registry/")
 		}

@@ -73,7 +73,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 		return nil // The destination already has this revision.
 	}
 	if revision < b.lastAdded {
-		return fmt.Errorf("the source has sent revision %d after %d", revision, b.lastAdded)
+		return fmt.Errorf("the source sent revisions out of order: %d after %d", revision, b.lastAdded)
 	}
 	if revision > b.lastAdded {
 		if err := b.startRevision(ctx, revision); err != nil {

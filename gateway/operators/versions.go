@@ -262,7 +262,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 				err = errors.New("the value must match the namespace in the request's path")
 			}
 		default:
-			err = errors.New("versions cannot be selected by this field")
+			err = errors.New("this field is not supported in a field selector")
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Field, err)

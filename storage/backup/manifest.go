@@ -207,10 +207,10 @@ func (m *Manifest) check() error {
 		return fmt.Errorf("its fields contradict each other (format version %d, %d incremental backups)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("its backup line %q is invalid, or its mark.revision %d differs from its revision",
+		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match \"revision\"",
 			m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
-		return fmt.Errorf("its revision %d or its compacted revision %d is invalid", m.Revision, m.Compacted)
+		return fmt.Errorf("it has an invalid revision (current %d, compacted %d)", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
 		return errors.New("it has no files")
 	}

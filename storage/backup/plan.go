@@ -80,7 +80,7 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // Newest fails if missing revisions (a [Hole]) make that state unreachable.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; this is the newest backup, so the cluster's latest state is unknown; "+
+		return nil, fmt.Errorf("%w; the latest state is unknown because the newest backup cannot be read; "+
 			"to restore, set --at to a time or revision, or set --line to a value from the LINE column of "+
 			"\"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
 	}
@@ -165,8 +165,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("backup lines %s each cover that time or revision: choose one with --line; "+
-		"\"pebbledash backup list\" shows the lines", strings.Join(names, " and "))
+	return nil, fmt.Errorf("more than one cluster history (backup line) contains that time or revision: %s; "+
+		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 
 // lineAt returns a plan that restores the state at the given time or revision. The plan uses only the backups and

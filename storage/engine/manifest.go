@@ -106,7 +106,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 	}
 	for _, t := range l.tables {
 		if !l.backed(t) {
-			return nil, fmt.Errorf("%w: the file of table %d was deleted", errUnknownManifest, t.number)
+			return nil, fmt.Errorf("%w: the backing file of virtual sstable %d is not listed", errUnknownManifest, t.number)
 		}
 	}
 	var out bytes.Buffer

@@ -80,7 +80,8 @@ func (m *Mirror) Check() error {
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: mirrored revision %d: sub-revision %d is too high or not greater than %d", last, c.Sub, sub)
+				return fmt.Errorf("evaluate: mirrored revision %d: sub-revision %d is out of range or out of order (previous: %d)",
+					last, c.Sub, sub)
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {

@@ -43,7 +43,7 @@ func (i Interval) encode() []byte {
 	return binary.BigEndian.AppendUint64(row, uint64(i.Since.UnixMilli()))
 }
 
-var errBadCoverage = errors.New("history: damaged record of a revision range")
+var errBadCoverage = errors.New("history: the stored list of available revisions is damaged")
 
 func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	if len(key) != 1+2+8+1 || len(row) != 16 {

@@ -135,7 +135,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		err = batch.Commit(engine.Sync)
 	}
 	if err != nil {
-		return fmt.Errorf("history: cannot update the covered revisions and usage counters: %w", err)
+		return fmt.Errorf("history: cannot record which revisions are stored and how much space they use: %w", err)
 	}
 	a.mu.Lock()
 	a.covered = now

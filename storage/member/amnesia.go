@@ -96,7 +96,7 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 			g.unconfirmed.Store(false)
 			return nil
 		}
-		return errors.New("too few members have confirmed that this member is new")
+		return errors.New("this member's raft log is empty, and too few peers have confirmed that it is new and has not lost its data")
 	case g.unconfirmed.Load(): // Do not fail if another peer has confirmed this member meanwhile.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))

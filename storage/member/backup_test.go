@@ -285,7 +285,7 @@ func TestBackupRefusesOtherRoutes(t *testing.T) {
 		Dir:   "data", FS: data, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		PeerURLs: []string{"http://127.0.0.1:2380"}, Routes: routes,
 	})
-	require.ErrorContains(t, err, "the raft groups must match the backup's")
+	require.ErrorContains(t, err, "a restore cannot change the raft groups")
 	_, err = data.Stat("data")
 	require.ErrorIs(t, err, os.ErrNotExist)
 }

@@ -127,7 +127,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		level = min(level, theirs)
 	}
 	if level <= fm.level() {
-		return fmt.Errorf("the highest format level that all members support is %d", level)
+		return fmt.Errorf("at least one member supports no format level above %d", level)
 	}
 	if err := fm.reconfig.begin(ctx); err != nil {
 		return err
@@ -169,7 +169,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	}
 	theirs, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, errors.New("member: another member sent a malformed format level in its answer")
+		return 0, errors.New("member: cannot decode the data format version in another member's answer")
 	}
 	return group.Formats(theirs), nil
 }
@@ -178,7 +178,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
-		return nil, errors.New("member: the request has a malformed format level")
+		return nil, errors.New("member: cannot decode the data format version in the request")
 	}
 	if err := fm.bind(group.Formats(newLevel)); err != nil {
 		return nil, err

@@ -77,7 +77,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("the raft groups must match the backup's: the backup has %q, but the restore specifies %q",
+		return Restored{}, fmt.Errorf("a restore cannot change the raft groups: the backup has %q, but %q was requested",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)

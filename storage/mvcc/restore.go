@@ -121,8 +121,8 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 		return fmt.Errorf("mvcc: cannot restore data at revision %d: the revision is too high", revision)
 	}
 	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
-		return fmt.Errorf("mvcc: cannot restore data with inconsistent revisions: current revision %d, compacted up to "+
-			"%d, old versions deleted up to %d, newest write at %d",
+		return fmt.Errorf("mvcc: cannot restore data with inconsistent revisions: current=%d, compacted=%d, "+
+			"physically compacted=%d, newest write=%d",
 			revision, compacted, scrubbed, r.last.Main)
 	}
 	for _, g := range r.groups {

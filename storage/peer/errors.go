@@ -87,7 +87,7 @@ func (f failure) err() error {
 	case classVersion:
 		return fmt.Errorf("%w: %s", ErrVersionMismatch, f.message)
 	default:
-		return fmt.Errorf("%w: unknown failure class %d", ErrProtocol, f.class)
+		return fmt.Errorf("%w: the other member sent an error of unknown type %d", ErrProtocol, f.class)
 	}
 }
 

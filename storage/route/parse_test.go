@@ -156,7 +156,7 @@ func TestParseErrors(t *testing.T) {
 		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
 		{
 			"app/deployments#a", "",
-			`--resource-groups: resource "app/deployments": unknown API group "app": it is not built in, and custom groups must contain a dot; use the full group name, or omit the group for a built-in resource`,
+			`--resource-groups: resource "app/deployments": unknown API group "app"; use the group's full name (custom groups contain a dot), or omit the group for a built-in resource`,
 		},
 		{
 			"events#a;events.k8s.io/events#b", "/registry",
@@ -216,9 +216,9 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/registry/ core=1 a=2:/x", `"/registry/" is not a valid key prefix`},
 		{"etcd-prefix=a\tb core=1 a=2:/x", "is not a valid key prefix"},
 		{"etcd-prefix=/ core=1 a", `cannot parse the assignment of keys to raft groups "etcd-prefix=/ core=1 a": ` +
-			`"a": the field is not of the form name=number:keys`},
-		{"etcd-prefix=/ core=1 a=2", "not of the form"},
-		{"etcd-prefix=/ core=1 ", "not of the form"},
+			`"a": expected a raft group in the form NAME=ID:KEY,...`},
+		{"etcd-prefix=/ core=1 a=2", "expected a raft group"},
+		{"etcd-prefix=/ core=1 ", "expected a raft group"},
 		{"etcd-prefix=/ core=1 A=2:/x", `"A" is not a valid name`},
 		{"etcd-prefix=/ core=1 a=x:/x", `"x" is not a group ID`},
 		{"etcd-prefix=/ core=1 a=-2:/x", "is not a group ID"},

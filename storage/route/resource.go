@@ -73,8 +73,8 @@ func PathOf(resource string) (string, error) {
 	case strings.Contains(group, "."):
 		return group + "/" + name, nil
 	default:
-		return "", fmt.Errorf("resource %q: unknown API group %q: it is not built in, and custom groups must contain a "+
-			"dot; use the full group name, or omit the group for a built-in resource", resource, group)
+		return "", fmt.Errorf("resource %q: unknown API group %q; use the group's full name (custom groups contain a dot), "+
+			"or omit the group for a built-in resource", resource, group)
 	}
 }
 

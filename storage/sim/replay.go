@@ -150,7 +150,7 @@ func (r *Replay) sort() error {
 		}
 		low, high := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
-			return fmt.Errorf("sim: the revision went backwards: this call:\n%s\nreturned a lower revision than this earlier call:\n%s",
+			return fmt.Errorf("sim: a call returned a lower revision than an earlier call\nlater call:\n%s\nearlier call:\n%s",
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
@@ -160,7 +160,7 @@ func (r *Replay) sort() error {
 			continue
 		}
 		if c.Result.Revision == low {
-			return fmt.Errorf("sim: the revision did not advance: this write:\n%s\nreturned the same revision as this earlier call:\n%s",
+			return fmt.Errorf("sim: the revision did not advance from an earlier call to a write\nwrite: %s\nearlier call: %s",
 				c, r.bounds.newestBefore(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
@@ -201,7 +201,7 @@ func (r *Replay) advance() (done bool, err error) {
 	}
 	if c := r.changed[revision]; c != nil {
 		if r.queues[c.Worker][0] != c {
-			return false, fmt.Errorf("sim: cannot replay these two calls in the order in which their worker made them\n%s\n%s",
+			return false, fmt.Errorf("sim: a worker made these two calls in this order, but the second must be replayed first\n%s\n%s",
 				r.queues[c.Worker][0], c)
 		}
 		if diff := r.try(c); diff != nil {
@@ -285,7 +285,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		}
 		back()
 	}
-	return false, fmt.Errorf("sim: no call wrote revision %d:\n%s", revision, want)
+	return false, fmt.Errorf("sim: no unanswered call produces the store's events at revision %d:\n%s", revision, want)
 }
 
 // place checks and dequeues the calls that could have run at the model's current revision. It takes each worker's calls

@@ -115,7 +115,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 				"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
-			return fmt.Errorf("the members are too old to answer this query through kube-apiserver; set --endpoints to query them directly: %w", err)
+			return fmt.Errorf("the members run an older release that cannot answer this query through kube-apiserver; "+
+				"set --endpoints to query them directly: %w", err)
 		}
 		if err != nil {
 			return err

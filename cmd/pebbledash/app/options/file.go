@@ -267,7 +267,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 		for _, element := range n.Content {
 			element = resolve(element)
 			if element.Kind != yaml.ScalarNode {
-				return "", errors.New("list elements must be plain values")
+				return "", errors.New("a list must not contain other lists or maps")
 			}
 			if isEmpty(element) {
 				continue

@@ -178,7 +178,7 @@ func TestFileErrors(t *testing.T) {
 		{"peer-transport-security:\n  cert_file: a", "peer-transport-security.cert_file: there is no such key; did you mean peer-transport-security.cert-file?"},
 		{"Name: a\nname: b", "line 2: name: sets the same flag as Name"},
 		{"name: “a”\nmax-txn-ops: “7”", `line 2: max-txn-ops: --max-txn-ops must be a whole number, 0 or more, not "“7”"`},
-		{"a: &a [*a]\nname: *a", "name: list elements must be plain values"},
+		{"a: &a [*a]\nname: *a", "name: a list must not contain other lists or maps"},
 	} {
 		o, flags := allFlags()
 		_, err := o.ApplyFile(flags, []byte(bad.file))

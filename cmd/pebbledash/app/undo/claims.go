@@ -158,8 +158,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
 		s.Reason, s.Risk = err.Error(), "the claim gets a different volume, without the old data"
 	default:
-		s.refuse(fmt.Errorf("%w; name the claim on the command line to get a new, empty volume; "+
-			"to reuse the disk if it still exists, name the volume too", err))
+		s.refuse(fmt.Errorf("%w; to get a new, empty volume, name the claim on the command line; "+
+			"if the old disk still exists, name both the claim and the volume to reuse it", err))
 	}
 }
 
