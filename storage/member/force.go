@@ -98,7 +98,7 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 
 // checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent, as can
 // happen after --force-new-cluster. The member must not serve in either of these cases:
-//   - It has only part of a change that spans several groups.
+//   - A group has applied only part of a large entry, or has applied a multi-group change that core lacks.
 //   - Its compacted revision is above its current revision.
 //
 // The check runs when a sequencer's epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs

@@ -27,7 +27,7 @@ type StoredReplica struct {
 // NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
 // proves nothing, because a crash can leave it below acknowledged writes.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint64, newestEpoch uint64, _ error) {
-	s := survey{replicas: replicas, lowestRevision: map[uint64]int64{}, decidedBy: map[int64]uint64{}}
+	s := survey{replicas: replicas, decidedBy: map[int64]uint64{}}
 	id, others, err := replicas[0].Store.Decision()
 	if err != nil {
 		return nil, 0, err
@@ -65,8 +65,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint6
 type survey struct {
 	replicas    []StoredReplica
 	newestEpoch uint64
-	// lowestRevision holds, for each epoch, the lowest revision in that epoch's unapplied entries.
-	lowestRevision map[uint64]int64
+	// firstWrites holds each group's first unapplied write of each epoch.
+	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
 	// decision holds the revisions of the change decisionID, by group. It omits the core group.
@@ -98,7 +98,7 @@ type loggedWrite struct {
 // readLog adds a replica's log to the survey. It returns the writes that are not known to be committed.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
-	completed := applied.Completed
+	completed, lastWriteEpoch := applied.Completed, uint64(0)
 	s.newestEpoch = max(s.newestEpoch, applied.Epoch)
 	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
 		s.newestEpoch = max(s.newestEpoch, e.Epoch)
@@ -124,8 +124,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 			return nil
 		}
 		slices.Sort(w.revisions)
-		if _, known := s.lowestRevision[w.epoch]; !known || w.revisions[0] < s.lowestRevision[w.epoch] {
-			s.lowestRevision[w.epoch] = w.revisions[0]
+		if w.epoch > lastWriteEpoch {
+			s.firstWrites, lastWriteEpoch = append(s.firstWrites, w), w.epoch
 		}
 		if !e.Committed {
 			uncommitted = append(uncommitted, w)
@@ -138,9 +138,11 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// An epoch begins above all committed revisions, so a newer epoch cannot have used a revision <= highest.
-	for epoch, lowest := range s.lowestRevision {
-		if epoch > w.epoch && lowest <= highest {
+	// Had w been committed, a newer epoch would have begun above w's revisions, and only after completing w.
+	for _, first := range s.firstWrites {
+		_, isPart := w.byGroup[first.group]
+		isUncompleted := isPart && first.group != w.group && first.completed < w.index
+		if first.epoch > w.epoch && (first.revisions[0] <= highest || isUncompleted) {
 			return true, nil
 		}
 	}
