@@ -216,7 +216,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/registry/ core=1 a=2:/x", `"/registry/" is not a valid key prefix`},
 		{"etcd-prefix=a\tb core=1 a=2:/x", "is not a valid key prefix"},
 		{"etcd-prefix=/ core=1 a", `cannot parse the assignment of keys to raft groups "etcd-prefix=/ core=1 a": ` +
-			`"a": expected a raft group in the form NAME=ID:KEY,...`},
+			`"a": expected a raft group in the form name=number:keys`},
 		{"etcd-prefix=/ core=1 a=2", "expected a raft group"},
 		{"etcd-prefix=/ core=1 ", "expected a raft group"},
 		{"etcd-prefix=/ core=1 A=2:/x", `"A" is not a valid name`},

@@ -93,7 +93,7 @@ func decodeGroup(field string) (routed, error) {
 	name, rest, _ := strings.Cut(field, "=")
 	number, list, ok := strings.Cut(rest, ":")
 	if !ok {
-		return routed{}, errors.New("expected a raft group in the form NAME=ID:KEY,...")
+		return routed{}, errors.New("expected a raft group in the form name=number:keys")
 	}
 	if err := checkLabel(name); err != nil {
 		return routed{}, err
