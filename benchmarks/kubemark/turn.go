@@ -135,8 +135,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running for the rest of t.plan.steady, or for a quarter of
-		// t.plan.steady if that is longer.
+		// The operation has ended. Keep the load running until the steady phase is over, but for at least a quarter of
+		// that phase's length.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

@@ -76,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request's response identifies the version or the object. This is no proof that the
-	// request made the change: a request that changes nothing also gets the current version in its response.
+	// namedMatch means that the request's response names the changed object, or its new version. The request probably
+	// made the change. It is not certain, because a request that changes nothing gets such a response too.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch

@@ -116,7 +116,9 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	plain, _ := objects.Decompress(value) // On failure, fillTimes sets Created from the create revision.
+	// The creation time comes from the stored object. If that is unreadable, fillTimes later uses the time of the
+	// create revision.
+	plain, _ := objects.Decompress(value)
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}

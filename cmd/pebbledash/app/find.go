@@ -100,7 +100,7 @@ func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*s
 	err := k.client.Get().NamespaceIfScoped(q.Namespace, q.Namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 	switch {
 	case isUnreachableThroughKube(err):
-		return nil, fmt.Errorf("kube-apiserver cannot reach the operators' API of Pebbledash; register that API as "+
+		return nil, fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
 			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
 		return nil, errors.New("the member that answered runs an older version that cannot search; set --endpoints to a member with a newer version")

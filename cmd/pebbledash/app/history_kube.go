@@ -111,7 +111,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		var list v1alpha1.ObjectVersionList
 		err := k.client.Get().NamespaceIfScoped(t.kubeNamespace, t.kubeNamespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 		if isUnreachableThroughKube(err) {
-			return fmt.Errorf("kube-apiserver cannot reach the operators' API of Pebbledash; register that API as "+
+			return fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
 				"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 		}
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
