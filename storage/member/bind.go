@@ -94,11 +94,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	if len(others) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkNewTimeout)
+	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := askFirst(ctx, cfg, others, knownMembers, nil)
+	answer, err := askFirst(asking, cfg, others, knownMembers, nil)
 	if err != nil {
-		return nil //nolint:nilerr // If no member answers, the cluster is new.
+		return ctx.Err() // If no member answers, the cluster is new. But a cancelled check proves nothing.
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {

@@ -54,7 +54,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.backend.openDatabases(); err != nil {
 		return err
 	}
-	if err := m.openReplicas(); err != nil {
+	if err := m.openReplicas(ctx); err != nil {
 		return err
 	}
 	m.history.open()
@@ -88,7 +88,7 @@ func (m *Member) open(ctx context.Context) error {
 }
 
 // openReplicas opens every group's state and log, and bootstraps the groups that are new.
-func (m *Member) openReplicas() error {
+func (m *Member) openReplicas(ctx context.Context) error {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	voters, rows, err := m.backend.founders()
 	if err != nil {
@@ -108,7 +108,7 @@ func (m *Member) openReplicas() error {
 			return err
 		} else if err := m.backend.loadOrigin(r); err != nil {
 			return err
-		} else if err := m.backend.checkRestored(r); err != nil {
+		} else if err := m.backend.checkRestored(ctx, r); err != nil {
 			return err
 		}
 		switch {

@@ -108,17 +108,20 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 // has forgotten its votes and the writes that it acknowledged. This happens if a volume is lost and an init container
 // repeats the restore.
 // REQUIRES: loadOrigin has been called.
-func (be *backend) checkRestored(core *replica) error {
+func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
 		return nil
 	}
 	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
-	ctx, cancel := context.WithTimeout(be.stopCtx, checkNewTimeout)
+	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := askFirst(ctx, be.cfg, others, knownMembers, nil)
+	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
+	if err != nil {
+		return ctx.Err() // If no member answers, the cluster is new. But a cancelled check proves nothing.
+	}
 	self, _ := find(answer.Members, be.id.MemberID)
-	if err != nil || answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
-		return nil //nolint:nilerr // If no member answers, the cluster is new.
+	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
+		return nil
 	}
 	return fmt.Errorf("member %[1]s cannot rejoin the running cluster: its data was restored again "+
 		"after it had served in this cluster. To fix this, delete %[2]s, remove the member (etcdctl member remove %[1]s), "+

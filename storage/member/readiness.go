@@ -35,7 +35,7 @@ func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
-	if current && rd.published.Load() {
+	if current && rd.published.Load() && rd.stopCtx.Err() == nil {
 		rd.closeReady.Do(func() { close(rd.ready) })
 	}
 }

@@ -120,7 +120,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	if ctx.Err() == nil {
 		s.cfg.Logger.Debug("deleted compacted versions", "up_to_revision", rev)
 	}
-	if worked {
+	if worked && ctx.Err() == nil {
 		s.metrics.compaction.Observe(milliseconds(s.cfg.Clock.Since(began)))
 		s.metrics.compacted.Store(s.cfg.Clock.Now().Unix())
 	}

@@ -1,7 +1,9 @@
 package member_test
 
 import (
+	"context"
 	"errors"
+	"io/fs"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -133,4 +135,16 @@ func TestRemovedMemberWithoutData(t *testing.T) {
 	require.NoError(t, err)
 	lost.join = true
 	c.open(lost)
+}
+
+// A first start that is cancelled has not learned whether the cluster is new, so the next start must ask again.
+func TestCancelledFirstStartIsRepeated(t *testing.T) {
+	n := newCluster(t, 3, nil).nodes[2]
+	n.close()
+	n.fs = engine.NewMem()
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.ErrorIs(t, member.Bind(cancelled, n.config()), context.Canceled)
+	_, err := n.fs.Stat("data/VERSION")
+	require.ErrorIs(t, err, fs.ErrNotExist)
 }
