@@ -213,12 +213,14 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	}
 	f.metrics.added(m.Kind(), m.NewBytes)
 	f.cfg.Logger.Info("added a backup", "id", m.ID, "kind", m.Kind(), "line", m.Line, "revision", m.Revision,
-		"new_bytes", m.NewBytes, "took", f.cfg.Clock.Since(began))
+		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "took", f.cfg.Clock.Since(began))
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	f.markCaughtUpLocked(began)
+	if !m.Unconfirmed { // An unconfirmed backup may lack acknowledged writes.
+		f.markCaughtUpLocked(began)
+	}
 	f.extendLocked(m.Point())
 	return nil
 }

@@ -63,6 +63,7 @@ func (s *segmenter) run(ctx context.Context) {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
 			defer cancel()
+			s.loggedAt = time.Time{} // Do not throttle the report of this last failure.
 			if s.step(last); last.Err() != nil {
 				s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
 			}
