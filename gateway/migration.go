@@ -58,7 +58,8 @@ func newMigrationServer(s *Server) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot.
+	// Base is the source's compacted revision when the migration began, or when it last resumed after a gap. Versions
+	// below it may be missing.
 	Base int64 `json:"base"`
 	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be mirrored until Empty is
 	// set.
@@ -177,6 +178,10 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			m.version++
 		case m.running.ClusterID != from.ClusterId:
 			return s.errMigrating()
+		case m.running.Empty && r.Base > max(m.running.Base, s.store.Revision()):
+			// The source has compacted revisions that were not copied yet, so the history will have another gap.
+			m.running.Base = r.Base
+			return s.writeRow(ctx, m, member.MirrorOn, m.running)
 		case m.running.Empty:
 			return nil
 		}
@@ -338,7 +343,8 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	for {
 		appendMirrored(op, r.Revisions)
 		if evaluate.Size(op) > maxMirrorBytes {
-			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: a migration batch is larger than %d bytes", maxMirrorBytes)
+			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: a revision of the source is too large to migrate: "+
+				"its batch exceeds %d bytes", maxMirrorBytes)
 		}
 		if !r.More {
 			return op, clusterID, nil

@@ -3,13 +3,16 @@ package migrate
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // leaseRange is a fake lease client for a cluster whose leases have consecutive IDs.
@@ -62,4 +65,30 @@ func TestManyLeasesFitIntoMessages(t *testing.T) {
 	require.NoError(t, m.batch.drain(t.Context()))
 	require.Equal(t, 2*count, stream.leases)
 	require.LessOrEqual(t, stream.largest, messageBytes)
+}
+
+// A destination with a backlog is not in step, even if it has reached the source's last polled revision.
+func TestBacklogIsNotInStep(t *testing.T) {
+	t.Parallel()
+	now := clock.NewManual(time.Unix(1, 0))
+	var reports []Progress
+	m := &mirror{
+		cfg:    Config{Clock: now, Report: func(p Progress) { reports = append(reports, p) }},
+		source: &migrationpb.Source{}, src: &cluster{}, head: 1,
+	}
+	m.batch = &batch{m: m, stream: &countingStream{}, lastAdded: 1, lastAcked: 1}
+	m.batch.begin()
+	var err error
+	m.spool, err = newSpool(t.TempDir())
+	require.NoError(t, err)
+	defer m.spool.close()
+	for revision := int64(2); revision <= 3; revision++ {
+		require.NoError(t, m.spool.put(&pb.WatchResponse{
+			Header: &pb.ResponseHeader{Revision: revision},
+			Events: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte("k"), ModRevision: revision}}},
+		}, now.Now()))
+	}
+	now.Advance(time.Minute)
+	require.NoError(t, m.mirrorWatched(t.Context()))
+	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, Source: 3}, reports[0])
 }

@@ -29,6 +29,8 @@ type spool struct {
 	// completeEnd is the file offset just past the last complete response. Later records are fragments, which may end
 	// in the middle of a revision.
 	completeEnd int64
+	// newest is the highest revision in the header of any response.
+	newest int64
 	// err is the error that ended the watch.
 	err error
 }
@@ -72,10 +74,18 @@ func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
 	if _, err := s.file.WriteAt(record, s.written); err != nil {
 		return err
 	}
+	s.newest = max(s.newest, r.Header.GetRevision())
 	if s.written += int64(len(record)); !r.Fragment {
 		s.completeEnd = s.written
 	}
 	return nil
+}
+
+// newestRevision returns the source's revision at the time of the newest response.
+func (s *spool) newestRevision() int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.newest
 }
 
 // end records that the watch has ended.

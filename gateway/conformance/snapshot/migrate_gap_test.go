@@ -98,15 +98,23 @@ func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	do(t, source, clientv3.OpPut("a", "1"), clientv3.OpPut("b", "1"), clientv3.OpPut("a", "2"), clientv3.OpPut("b", "2"))
 	_, err := source.Compact(t.Context(), 4, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
+	since := func() int64 {
+		versions, err := historypb.NewHistoryClient(client(t, to[0].client, "").ActiveConnection()).
+			Versions(t.Context(), &historypb.VersionsRequest{Key: []byte("a")})
+		require.NoError(t, err)
+		first, err := versions.Recv()
+		require.NoError(t, err)
+		return first.Head.Since
+	}
 	mirrorOnce(t, b, from[0].client, to[0].client)
-	finish(t, b, from[0].client, to[0].client)
+	require.EqualValues(t, 4, since())
 
-	versions, err := historypb.NewHistoryClient(client(t, to[0].client, "").ActiveConnection()).
-		Versions(t.Context(), &historypb.VersionsRequest{Key: []byte("a")})
+	// While the migration pauses, the source compacts revisions 6 and 7.
+	do(t, source, clientv3.OpPut("a", "3"), clientv3.OpPut("a", "4"), clientv3.OpPut("a", "5"))
+	_, err = source.Compact(t.Context(), 8, clientv3.WithCompactPhysical())
 	require.NoError(t, err)
-	first, err := versions.Recv()
-	require.NoError(t, err)
-	require.EqualValues(t, 4, first.Head.Since)
+	finish(t, b, from[0].client, to[0].client)
+	require.EqualValues(t, 8, since())
 }
 
 // TestMigrationThroughProxy migrates through etcd's grpc-proxy, which changes the codes of errors.
