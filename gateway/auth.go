@@ -124,7 +124,7 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // a malformed hash; reported after the admin and user checks
+	var bad error // a malformed hash; reported only to an admin, and only if the user has a password
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
 			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.

@@ -12,7 +12,8 @@ const (
 // recentLimit is a memory limit that scales with the store's size. Each of the following is limited separately:
 //   - the recent events of all keys ([window])
 //   - the recent events that are kept per resource, summed over all resources ([history])
-//   - the values that are kept for PrevKv ([previousValues], [attachments])
+//   - the newest versions that are remembered for PrevKv ([previousValues])
+//   - the previous values that are attached to events ([attachments])
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.
