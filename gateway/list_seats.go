@@ -32,8 +32,7 @@ func (h *heldVisit) leave() {
 	}
 }
 
-// heldAnswer is the encoded response to a list request. Until it is sent, the request keeps its seats (its share of the
-// concurrency limit; see package admission).
+// heldAnswer is the encoded response to a list request. The request keeps its admission seats until the response is sent.
 type heldAnswer struct {
 	heldVisit
 	buffers mem.BufferSlice
@@ -41,14 +40,14 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r. The request keeps its seats (its share of the concurrency limit) until gRPC has sent the
-// answer, but at most for maxHold.
+// holdUntilSent encodes r. The request keeps its admission seats until gRPC has sent the answer, but
+// at most for maxHold.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
 	// this buffer, and Put releases the request's seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC does not call Put for a buffer smaller than this.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC does not call Put for a buffer of 1 KiB or less.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.
@@ -60,8 +59,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
 // markPool is a buffer pool that detects when gRPC has sent an answer. [holdUntilSent] appends an empty buffer to the
-// answer, and gRPC returns that buffer to this pool after sending it. Put then releases the request's seats (its share
-// of the concurrency limit).
+// answer, and gRPC returns that buffer to this pool after sending it. Put then releases the request's seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

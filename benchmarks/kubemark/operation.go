@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // calls that failed from this step's start until the next step
+	failed int // calls that failed from this step's start until the next step, or the load's end
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.

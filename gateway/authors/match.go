@@ -243,7 +243,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		return min(c.matchRevision(r), maybeMatch) // A version is missing, so the change may have set the deletion mark.
+		// A version is missing or unreadable, so the change may have set the deletion mark.
+		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
 		// only the status may come from this request.

@@ -164,8 +164,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of a histogram's observations between two samples, or 0 if there are none. It always
-// ignores at least the minOutliers slowest observations. The result is rounded up to a bucket's bound, and is at most
+// p99 returns the 99th percentile of a histogram's observations between two samples, or 0 if there are none. It ignores
+// the slowest 1%, but at least minOutliers of them. The result is rounded up to a bucket's bound, and is at most
 // the last finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
@@ -174,7 +174,6 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 	}
 	bounds := slices.Sorted(maps.Keys(newer))
 	for _, bound = range bounds[:len(bounds)-1] {
-		// Ignore the slowest observations: 1% of the total or minOutliers, whichever is more.
 		if total-(newer[bound]-older[bound]) <= max(total/100, minOutliers) {
 			break
 		}

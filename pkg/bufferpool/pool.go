@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. gRPC never puts smaller buffers back into a pool.
+	// MinBytes is the size of the smallest pooled buffer. gRPC never returns a buffer of 1 KiB or less to a pool.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20

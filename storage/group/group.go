@@ -168,7 +168,7 @@ type Group struct {
 	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
 	// placeholder.go.
 	lent [][]byte
-	// lentTerm is the raft term of the entries in Group.lent, which were proposed as placeholders.
+	// lentTerm is the raft term of the entries in Group.lent.
 	lentTerm uint64
 	// lentSize is the total size of the entries in Group.lent.
 	lentSize int

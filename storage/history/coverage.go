@@ -26,9 +26,8 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row records an interval of revisions that the history covers. Every version that was replaced in the interval
-// is still in the history or in the state. The row's key holds Interval.From. Its value holds Interval.To and
-// Interval.Since.
+// A 'c' row records an interval of revisions that the history covers. The history has missed no version that was
+// replaced in the interval. The row's key holds Interval.From. Its value holds Interval.To and Interval.Since.
 //
 // A group's intervals are never adjacent. A gap means that versions were lost: the history was off or had failed, or
 // this member received a snapshot.

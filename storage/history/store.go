@@ -78,8 +78,8 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered lists, for each group, the revision intervals for which the history is complete: every version that was
-	// replaced during such an interval is still available (see coverage.go).
+	// covered lists, for each group, the revision intervals during which the history missed no replaced version (see
+	// coverage.go). Trimming does not shrink the intervals; see Store.forgotten.
 	covered intervals
 	// forgotten records how far each [class] of keys has been trimmed, by class name. Versions from before the recorded
 	// time may be missing (see trim.go). The map includes classes that no longer exist.
@@ -259,8 +259,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns the intervals of g's revisions for which the history is complete, in order. If a version was
-// replaced at a revision in one of these intervals, the history has that version.
+// Covered returns the intervals of g's revisions during which the history missed no replaced version, in order. Some of
+// those versions may have been trimmed since.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()

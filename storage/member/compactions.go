@@ -45,8 +45,8 @@ func (c *compactions) decide(rev int64) {
 // advance puts a pending compaction into effect. It does so only once every revision up to the compaction revision has
 // been published to watchers.
 func (c *compactions) advance() {
-	// Wait until the revisions are published to watchers, not just applied. Publishing a bulk delete reads its events
-	// from the store, so a compaction must not free the deleted versions before then.
+	// It is not enough that the revisions are applied. Publishing a bulk delete reads its events from the store, so a
+	// compaction must not free the deleted versions before then.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return

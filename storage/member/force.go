@@ -70,7 +70,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 			continue
 		}
 		if abandoned[i] > 0 {
-			be.cfg.Logger.Warn("discarding writes that were never acknowledged, because a later leader has reused their revisions",
+			be.cfg.Logger.Warn("discarding writes that were never acknowledged, because a later leader has continued without them",
 				"group", r.name, "first_index", abandoned[i])
 		}
 		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep(i), newestEpoch); err != nil {
@@ -99,7 +99,7 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 // checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent, as can
 // happen after --force-new-cluster. The member must not serve in either of these cases:
 //   - A group has applied only part of a large entry, or has applied a multi-group change that core lacks.
-//   - Its compacted revision is above its current revision.
+//   - The member's compacted revision is above the member's current revision.
 //
 // The check runs when a sequencer's epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs
 // are applied.
@@ -125,9 +125,9 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged logs a warning if, after --force-new-cluster, a group lacks changes that core has. The
-// sequencer cannot fill such a gap, because it completes only the last multi-group change. The member serves
-// anyway, because it may have the only copy of the data.
+// warnIfGroupLagged logs a warning if, after --force-new-cluster, a group has missed the end of a lease, or a
+// compacted revision. The sequencer cannot fill such a gap, because it completes only the last multi-group change. The
+// member serves anyway, because it may have the only copy of the data.
 // REQUIRES: an epoch is beginning, and no request has been evaluated in it.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {

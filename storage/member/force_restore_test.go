@@ -137,7 +137,7 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 			require.Equal(t, "v", n.get(kept))
 			require.Equal(t, "v", n.get("/registry/pods/later"))
 			require.Empty(t, n.get(c.key))
-			require.Equal(t, 1, n.log.count("discarding writes that were never acknowledged, because a later leader has reused their revisions"))
+			require.Equal(t, 1, n.log.count("discarding writes that were never acknowledged, because a later leader has continued without them"))
 			require.Greater(t, n.put(c.key, "v"), reused)
 		})
 	}

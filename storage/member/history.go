@@ -155,7 +155,7 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		}
 		// The group's oldest timestamp, m, is later than t. Mark the history before m as incomplete in either case:
 		//   - Timestamps start at m: revision h.From has none, and m belongs to the next revision.
-		//   - m is older than the retention period, so earlier timestamps may have been deleted.
+		//   - m is older than timesHorizon, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}

@@ -128,7 +128,6 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// The first pass of scrubLong only gives versions to the Keeper, and deletes nothing.
 		r.changes = nil
 		return true, nil
 	}

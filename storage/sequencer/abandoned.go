@@ -17,9 +17,9 @@ type StoredReplica struct {
 	Store *mvcc.Store
 }
 
-// FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if its sequencer lost the
-// leadership before the entry was committed. The next sequencer then reuses the entry's revisions, so
-// --force-new-cluster must not commit it.
+// FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if it was not committed
+// before the next epoch's fence. The next sequencer may reuse the entry's revisions, so --force-new-cluster must not
+// commit it.
 //
 // For each replica, first holds the index of the first abandoned entry, or 0 if none is found. No entry from that index
 // on was ever committed. newestEpoch is the highest epoch in any state or log. replicas[0] must be core's replica.
