@@ -60,7 +60,7 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("authentication is disabled, so objects can be read only from the member's own machine; for remote access, "+
+				errors.New("authentication is disabled, so objects can be read only through localhost; for other addresses, "+
 					"enable authentication or require client certificates"))
 		}
 		allowed = allowed || by.MayRead(named.keys(r.prefix))

@@ -502,10 +502,10 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check that content decodes back to v. This fails if the member name is too long, or is invalid UTF-8, which
+	// Check that content decodes back to v. This fails if content is too long, or if a name is invalid UTF-8, which
 	// JSON cannot hold.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
-		return fmt.Errorf("cannot write the %s file: member name %q is too long or is not valid UTF-8", versionName, v.identity.Name)
+		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
 	logs, others := logName, logFilesName
 	if v.format >= group.LogFileFormats {

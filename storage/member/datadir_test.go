@@ -90,7 +90,7 @@ func TestDataDir(t *testing.T) {
 	require.EqualError(t, err, "cannot initialize data directory /var/lib/pebbledash: the name, cluster ID or member ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
 	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: `+
-		`cannot write the VERSION file: member name "caf\xe9" is too long or is not valid UTF-8`)
+		`cannot write the VERSION file: a member name is not valid UTF-8, or the list of members is too long`)
 	id, created, err := d.Bind(testIdentity, "1.2.3")
 	require.NoError(t, err)
 	require.True(t, created)

@@ -169,7 +169,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	}
 	theirs, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, errors.New("member: cannot decode the data format version in another member's answer")
+		return 0, errors.New("member: cannot decode the format level in another member's answer")
 	}
 	return group.Formats(theirs), nil
 }
@@ -178,7 +178,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
-		return nil, errors.New("member: cannot decode the data format version in the request")
+		return nil, errors.New("member: cannot decode the format level in the request")
 	}
 	if err := fm.bind(group.Formats(newLevel)); err != nil {
 		return nil, err

@@ -93,7 +93,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
 		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x. Copy the file again, or take a "+
 			"new snapshot. Tools such as \"etcdutl hashkv\" write to the file, which invalidates its hash; if you ran one, "+
-			"use --skip-hash-check to check only the file's structure", path, ErrDamaged, got, want)
+			"use \"pebbledash snapshot restore --skip-hash-check\", which checks only the file's structure", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }

@@ -159,7 +159,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		s.Reason, s.Risk = err.Error(), "the claim gets a different volume, without the old data"
 	default:
 		s.refuse(fmt.Errorf("%w; to get a new, empty volume, name the claim on the command line; "+
-			"if the old disk still exists, name both the claim and the volume to reuse it", err))
+			"to reuse the old disk, name the volume too, and choose a moment at which it existed", err))
 	}
 }
 
