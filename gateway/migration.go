@@ -58,9 +58,11 @@ func newMigrationServer(s *Server) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the source's compacted revision when the migration began, or when it last resumed after a gap. Versions
-	// below it may be missing.
+	// Base is the compacted revision of the migration's first snapshot. It must not change: older migrate commands cannot
+	// fill a gap, and detect one by comparing Base with their snapshot's compacted revision.
 	Base int64 `json:"base"`
+	// GapEnd is the compacted revision of the last snapshot that had to fill a gap, or 0. Versions below it may be missing.
+	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be mirrored until Empty is
 	// set.
 	Empty bool `json:"empty,omitempty"`
@@ -178,11 +180,16 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			m.version++
 		case m.running.ClusterID != from.ClusterId:
 			return s.errMigrating()
-		case m.running.Empty && r.Base > max(m.running.Base, s.store.Revision()):
-			// The source has compacted revisions that were not copied yet, so the history will have another gap.
-			m.running.Base = r.Base
-			return s.writeRow(ctx, m, member.MirrorOn, m.running)
-		case m.running.Empty:
+		}
+		if r.Base > max(m.running.Base, m.running.GapEnd, s.store.Revision()) {
+			// The source has compacted revisions that were not copied yet.
+			m.running.GapEnd = r.Base
+			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
+				return err
+			}
+			m.version++
+		}
+		if m.running.Empty {
 			return nil
 		}
 		// The cluster now refuses other writes, but earlier writes may still be in flight. Wait for them, using an

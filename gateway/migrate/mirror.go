@@ -313,9 +313,6 @@ var errAborted = errors.New("the migration was aborted; the destination now acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// ErrWritesLost accompanies ErrFinished if clients have written to the source since the migration finished.
-var ErrWritesLost = errors.New("the source has later writes that were not copied")
-
 // checkNotFinished returns ErrFinished if the migration from this source is finished. The error also mentions any
 // writes that the source has received since then, because "migrate finish" may have been killed before reporting them.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
@@ -326,7 +323,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	case lost > 0:
-		return fmt.Errorf("%w at revision %d; %w (revisions lost: %d)", ErrFinished, st.FinishedRevision, ErrWritesLost, lost)
+		return fmt.Errorf("%w at revision %d; the source has later writes that were not copied (revisions lost: %d)",
+			ErrFinished, st.FinishedRevision, lost)
 	}
 	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
@@ -398,7 +396,10 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 			return err
 		}
 		if r == nil {
-			return m.batch.drain(ctx)
+			began := m.cfg.Clock.Now()
+			err := m.batch.drain(ctx)
+			m.refreshHeadIfOld(began)
+			return err
 		}
 		for _, e := range r.Events {
 			if !m.src.runsPebbledash && e.Kv.ModRevision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
@@ -422,12 +423,16 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// The source is not polled while the spool has a backlog. Without a newer head, a destination that falls behind
-		// would seem to be in step.
-		if m.cfg.Clock.Since(came) > pollInterval {
-			m.head = max(m.head, m.spool.newestRevision())
-		}
+		m.refreshHeadIfOld(came)
 		m.report(m.phase())
+	}
+}
+
+// refreshHeadIfOld takes m.head from the spool if more than pollInterval has passed since the given time. The source is
+// not polled while changes are being sent, so a destination that falls behind would otherwise seem to be in step.
+func (m *mirror) refreshHeadIfOld(since time.Time) {
+	if m.cfg.Clock.Since(since) > pollInterval {
+		m.head = max(m.head, m.spool.newestRevision())
 	}
 }
 

@@ -31,11 +31,11 @@ func (m *Member) loadMirroring() error {
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {
-		var migration struct{ Base int64 }
+		var migration struct{ Base, GapEnd int64 }
 		if err := json.Unmarshal(row, &migration); err != nil {
 			return 0, fmt.Errorf("member: cannot decode the record of a migration: %w", err)
 		}
-		base = max(base, migration.Base)
+		base = max(base, migration.Base, migration.GapEnd)
 	}
 	return base, err
 }

@@ -117,7 +117,7 @@ When it reports "in step", stop the clients that write to the old cluster, run
 		if cmd.Context().Err() != nil {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "stopped; the migration is not finished: run the same command to continue")
 		}
-		if errors.Is(err, migrate.ErrFinished) && !errors.Is(err, migrate.ErrWritesLost) && show.wasInStep {
+		if errors.Is(err, migrate.ErrFinished) && show.wasInStep {
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), err)
 		}
 		return err

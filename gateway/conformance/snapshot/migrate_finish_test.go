@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -147,35 +146,6 @@ func TestFinishReportsLosses(t *testing.T) {
 			require.Contains(t, out, tc.again)
 		})
 	}
-}
-
-// TestRunningMigrationReportsLosses writes to the source after "migrate finish", before the running "migrate" has
-// noticed the finish. That command must fail, because no other command reports this write.
-func TestRunningMigrationReportsLosses(t *testing.T) {
-	t.Parallel()
-	b := resolve(t)
-	from, to := startPair(t, b)
-	source := client(t, from[0].client, "")
-	do(t, source, clientv3.OpPut("early", "1"))
-	var isHeld atomic.Bool
-	release := make(chan struct{})
-	mirror := newMigration(t, b, from[0].client, relay(t, to[0].client, func(string, int) bool {
-		if isHeld.Load() {
-			select {
-			case <-release:
-			case <-t.Context().Done():
-			}
-		}
-		return true
-	}))
-	_, ended := mirror.start()
-	waitForText(t, mirror.output, "in step")
-	isHeld.Store(true)
-	finish(t, b, from[0].client, to[0].client)
-	do(t, source, clientv3.OpPut("late", "1"))
-	close(release)
-	waitForText(t, mirror.output, "not copied (revisions lost: 1)")
-	require.Error(t, <-ended)
 }
 
 // TestFinishNeedsRoom migrates to a member whose quotas are too small. The running migration must warn, and "migrate
