@@ -55,7 +55,10 @@ func (s *segmenter) run(ctx context.Context) {
 	ticker := s.cfg.Clock.NewTicker(s.cfg.Interval)
 	defer ticker.Stop()
 	for n := 1; ; n++ {
-		if s.step(ctx); n%stepsPerCheck == 0 {
+		if err := s.step(ctx); err != nil && ctx.Err() == nil {
+			s.reportFailureThrottled(ctx, err)
+		}
+		if n%stepsPerCheck == 0 {
 			s.checkLine(ctx)
 		}
 		select {
@@ -63,28 +66,27 @@ func (s *segmenter) run(ctx context.Context) {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
 			defer cancel()
-			s.loggedAt = time.Time{} // Do not throttle the report of this last failure.
-			if s.step(last); last.Err() != nil {
-				s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
+			if err := s.step(last); err != nil {
+				s.cfg.Logger.Warn("could not store the last changes before shutdown", "limit", lastSegmentLimit, "error", err)
 			}
 			return
 		}
 	}
 }
 
-// step stores one segment, and advances the Follower's position to its end.
-func (s *segmenter) step(ctx context.Context) {
+// step stores one segment, and advances the Follower's position to its end. After an error, the next call
+// tries the same segment again.
+func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	from, end := s.next, s.end
 	s.mu.Unlock()
 	if from == nil {
-		return
+		return nil
 	}
 	began := s.cfg.Clock.Now()
 	to, err := s.add(ctx, from, end)
 	if err != nil && !isDiverged(err) && !isCompacted(err) {
-		s.reportFailureThrottled(ctx, err)
-		return
+		return err
 	}
 	if !s.loggedAt.IsZero() && err == nil {
 		s.loggedAt = time.Time{}
@@ -110,6 +112,7 @@ func (s *segmenter) step(ctx context.Context) {
 				"continue after the gap", "line", from.line, "revision", from.mark.Revision)
 		}
 	}
+	return nil
 }
 
 // startOverLocked stops storing segments, and asks for a backup.
