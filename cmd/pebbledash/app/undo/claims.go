@@ -1,6 +1,7 @@
 package undo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,17 +112,23 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 // guardUnselectedClaims calls guardDeletingClaim for each claim that is being deleted and that the plan does
 // not restore. This case arises if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
-	atRisk := map[string]bool{} // the namespaces in which the plan updates a workload with claims
+	atRisk := map[string][]*Step{} // the updates of workloads with claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
 		for ref, steps := range index {
-			if ref.Name != "" && slices.ContainsFunc(steps, isUpdate) {
-				atRisk[ref.Namespace] = true
+			for _, s := range steps {
+				if ref.Name != "" && isUpdate(s) {
+					atRisk[ref.Namespace] = append(atRisk[ref.Namespace], s)
+				}
 			}
 		}
 	}
-	for namespace := range atRisk {
+	for namespace, updates := range atRisk {
 		list, err := p.Client.Resource(claims.WithVersion("v1")).Namespace(namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
+			for _, s := range updates {
+				s.Risk = cmp.Or(s.Risk, "if one of its volume claims is being deleted, replacing its pods can erase the disk "+
+					"(you lack the right to list claims)")
+			}
 			continue
 		}
 		if err != nil {

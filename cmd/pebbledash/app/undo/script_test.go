@@ -40,7 +40,7 @@ import (
 // The commands are
 //
 //	plan [named=(NAME,...)] [resources] [managers=(...)]   applies the input to a new cluster, and plans an undo
-//	again                                                  plans once more in the same cluster
+//	again [no-claims]                                      plans once more, perhaps without the rights for claims
 //	do [refuse=NAME]                                       applies the input, carries out the plan, shows the writes
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -182,6 +182,9 @@ func (c *model) plan(d *datadriven.TestData) *Plan {
 	client.PrependReactor("*", "*", func(action clienttesting.Action) (bool, runtime.Object, error) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
+		if resource := action.GetResource().GroupResource(); resource == claims && d.HasArg("no-claims") {
+			return true, nil, apierrors.NewForbidden(resource, "", errors.New("no rights"))
+		}
 		obj, err := c.serve(action)
 		return true, obj, err
 	})

@@ -73,7 +73,11 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	}
 	// Read the claim after the volume. If another client has just restored the claim, the volume may be bound again,
 	// and reserving the volume would break that binding.
-	if restored, _ := p.get(ctx, claim.Ref); restored != nil {
+	restored, err := p.get(ctx, claim.Ref)
+	if err != nil {
+		return fmt.Errorf("cannot check whether it exists again: %w", err)
+	}
+	if restored != nil {
 		return errChanged
 	}
 	past, err := readPast()
