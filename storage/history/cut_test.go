@@ -158,6 +158,24 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.left, TotalBytes: 1 << 40}, nil
 }
 
+// unmeasuredDisk is a file system that fails to report its free space.
+type unmeasuredDisk struct{ engine.FS }
+
+func (unmeasuredDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{}, errorfs.ErrInjected
+}
+
+// A failure to measure the free space must not cost any versions.
+func TestUnknownFreeSpace(t *testing.T) {
+	m := newMember(t, newTimeline(8), nil)
+	m.close()
+	m.cfg.FS = unmeasuredDisk{m.fs}
+	m.open()
+	m.storm(100)
+	require.Zero(t, m.history.Lost.Load())
+	require.Positive(t, m.history.Versions.Load())
+}
+
 // TestNoCut checks that Trim deletes a whole slot if it cannot cut the slot. A cut is impossible if the disk is
 // too full or the slot is unreadable.
 func TestNoCut(t *testing.T) {

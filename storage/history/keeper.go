@@ -171,8 +171,9 @@ var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", l
 // checkSpace returns an error if the disk is nearly full or the database has failed.
 func (a *Store) checkSpace() error {
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
+	// If the free space is unknown, try to write. Giving up would lose the versions for good.
 	if err == nil && known && left < leastSpace {
-		err = errNoSpace
+		return errors.Join(errNoSpace, a.Err())
 	}
-	return errors.Join(err, a.Err())
+	return a.Err()
 }

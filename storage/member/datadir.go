@@ -264,8 +264,11 @@ func (d *DataDir) LogDir() string { return d.path(logName) }
 // not, they are still in their old location, [DataDir.LogDir].
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
-	if _, err := d.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats {
+	switch _, err := d.fs.Stat(dir); {
+	case errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats:
 		return dir, false, nil
+	case err != nil:
+		return dir, false, err
 	}
 	files, err := d.listContents(logFilesName)
 	if err != nil || len(files) > 0 {
