@@ -200,6 +200,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		if _, _, err := s.store.LinearizableRecords(ctx, alarm.Table); err != nil {
 			return nil, toGRPC(err)
 		}
+		s.alarms.load() // The callback that refreshes the cache might not have run yet.
 		for _, m := range s.alarms.now.Load().members() {
 			if r.Alarm == pb.AlarmType_NONE || m.Alarm == r.Alarm {
 				resp.Alarms = append(resp.Alarms, m)
@@ -217,6 +218,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		if err != nil {
 			return nil, toGRPC(err)
 		}
+		s.alarms.load() // The caller's next request must see the change.
 		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
 		// This differs from etcd, which appends an unknown action to its raft log and then fails at every restart.

@@ -66,8 +66,10 @@ func (s *segmenter) run(ctx context.Context) {
 		case <-ctx.Done():
 			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
 			defer cancel()
-			if err := s.step(last); err != nil {
-				s.cfg.Logger.Warn("could not store the last changes before shutdown", "limit", lastSegmentLimit, "error", err)
+			if err := s.step(last); err != nil && last.Err() != nil {
+				s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
+			} else if err != nil {
+				s.cfg.Logger.Warn("could not store the last changes before shutdown", "error", err)
 			}
 			return
 		}

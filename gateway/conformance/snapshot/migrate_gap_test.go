@@ -115,6 +115,11 @@ func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	require.NoError(t, err)
 	finish(t, b, from[0].client, to[0].client)
 	require.EqualValues(t, 8, since())
+
+	// The released migrate command detects a gap by comparing the base, so the base must not change.
+	st, err := migrationpb.NewMigrationClient(client(t, to[0].client, "").ActiveConnection()).Status(t.Context(), &migrationpb.StatusRequest{})
+	require.NoError(t, err)
+	require.EqualValues(t, 4, st.Base)
 }
 
 // TestMigrationThroughProxy migrates through etcd's grpc-proxy, which changes the codes of errors.
