@@ -81,6 +81,9 @@ func (a *alarms) load() {
 		}
 	}
 	slices.SortFunc(next.list, func(x, y alarm.Alarm) int { return strings.Compare(x.Row(), y.Row()) })
+	if slices.Equal(a.now.Load().list, next.list) {
+		return // Leave the gauge alone, because a scrape could see it empty.
+	}
 	before := a.now.Swap(next)
 	a.gauge.Reset()
 	for _, m := range next.members() {

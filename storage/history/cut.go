@@ -77,9 +77,8 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		return false, err
 	}
 	// A cut needs free disk space, because it rewrites the remaining versions before it frees anything.
-	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
-	if err != nil || known && int64(left) < leastSpace+disk {
-		return false, err
+	if !a.hasSpace(uint64(disk)) {
+		return false, nil
 	}
 	rev := sizes.cutRevision(1 - float64(c.keep)/float64(max(disk, 1)))
 	if rev > a.cfg.Closed() {

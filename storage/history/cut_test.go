@@ -165,15 +165,20 @@ func (unmeasuredDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{}, errorfs.ErrInjected
 }
 
-// A failure to measure the free space must not cost any versions.
+// A failure to measure the free space must neither cost versions nor lift the size limit.
 func TestUnknownFreeSpace(t *testing.T) {
 	m := newMember(t, newTimeline(8), nil)
 	m.close()
-	m.cfg.FS = unmeasuredDisk{m.fs}
+	m.cfg.FS, m.cfg.Limits.MaxBytes = unmeasuredDisk{m.fs}, 300<<10
 	m.open()
-	m.storm(100)
+	m.storm(1000)
 	require.Zero(t, m.history.Lost.Load())
-	require.Positive(t, m.history.Versions.Load())
+
+	require.NoError(t, m.history.Trim(t.Context()))
+	used, err := m.history.DiskUsage()
+	require.NoError(t, err)
+	require.Positive(t, used)
+	require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
 }
 
 // TestNoCut checks that Trim deletes a whole slot if it cannot cut the slot. A cut is impossible if the disk is

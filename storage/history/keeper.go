@@ -170,10 +170,15 @@ var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", l
 
 // checkSpace returns an error if the disk is nearly full or the database has failed.
 func (a *Store) checkSpace() error {
-	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
-	// If the free space is unknown, try to write. Giving up would lose the versions for good.
-	if err == nil && known && left < leastSpace {
+	if !a.hasSpace(0) {
 		return errors.Join(errNoSpace, a.Err())
 	}
 	return a.Err()
+}
+
+// hasSpace reports whether leastSpace would remain free after writing the given number of bytes. It returns true if the
+// free space cannot be measured, because its callers drop versions if there is no space.
+func (a *Store) hasSpace(bytes uint64) bool {
+	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
+	return err != nil || !known || left >= leastSpace+bytes
 }

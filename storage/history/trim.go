@@ -339,11 +339,7 @@ func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bo
 		if err != nil {
 			return nil, err
 		}
-		left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
-		if err != nil {
-			return nil, err
-		}
-		hasSpace := !known || left >= leastSpace
+		hasSpace := a.hasSpace(0)
 		if int64(used) <= most && hasSpace || used == 0 {
 			return nil, nil
 		}

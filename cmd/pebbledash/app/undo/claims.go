@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -126,7 +125,7 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 		list, err := p.Client.Resource(claims.WithVersion("v1")).Namespace(namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
 			for _, s := range updates {
-				s.Risk = cmp.Or(s.Risk, "if one of its volume claims is being deleted, replacing its pods can erase the disk "+
+				s.addRisk("if one of its volume claims is being deleted, replacing its pods can erase the disk " +
 					"(you lack the right to list claims)")
 			}
 			continue

@@ -64,7 +64,7 @@ func (p *Plan) writeSteps() []*Step {
 // needs them (Step.onDemand). finish skips those that no step needs.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
-		s.Risk = cmp.Or(riskOf(s.Before, s.After), s.Risk)
+		s.addRisk(riskOf(s.Before, s.After))
 		for _, need := range s.needs {
 			need.onDemand = false
 		}

@@ -98,3 +98,12 @@ func (s *Step) guardedFields(live *unstructured.Unstructured) *unstructured.Unst
 	}
 	return m
 }
+
+// addRisk appends a text to s.Risk, unless the text is empty or already there.
+func (s *Step) addRisk(risk string) {
+	if s.Risk == "" {
+		s.Risk = risk
+	} else if !strings.Contains(s.Risk, risk) {
+		s.Risk += "; " + risk
+	}
+}
