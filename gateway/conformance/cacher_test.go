@@ -18,6 +18,7 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 	"k8s.io/apiserver/pkg/storage/cacher"
 	"k8s.io/apiserver/pkg/storage/etcd3"
+	etcdfeature "k8s.io/apiserver/pkg/storage/feature"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 	"k8s.io/apiserver/pkg/storage/value/encrypt/identity"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
@@ -123,6 +124,9 @@ func (s *cachedStore) open(t *testing.T) {
 		return consumed
 	})
 	require.NoError(t, cached.Wait(ctx))
+	// The store checks in the background whether the server supports progress requests. Until it knows, consistent
+	// lists bypass the cache.
+	eventually(ctx, t, func() bool { return etcdfeature.DefaultFeatureSupportChecker.Supports(storage.RequestWatchProgress) })
 }
 
 func podAttributes(obj runtime.Object) (labels.Set, fields.Set, error) {
