@@ -51,6 +51,29 @@ func TestCompactHashCheckIsRetried(t *testing.T) {
 	require.Eventually(t, s.IsCorrupt, time.Minute, time.Millisecond)
 }
 
+// An alarm request must not depend on RecordsChanged, which the store may call late. This store never calls it.
+func TestAlarmRequestRefreshesCache(t *testing.T) {
+	store := newFakeStore()
+	s, addr := serve(t, Config{}, store)
+	maintenance := pb.NewMaintenanceClient(dial(t, addr))
+
+	// Another member raises the alarm.
+	raised := alarm.Alarm{Kind: alarm.Corrupt, Member: fakeVoter}
+	_, err := store.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: raised.Row(), Value: []byte{}}})
+	require.NoError(t, err)
+	require.False(t, s.IsCorrupt())
+	list, err := maintenance.Alarm(t.Context(), &pb.AlarmRequest{Action: pb.AlarmRequest_GET})
+	require.NoError(t, err)
+	require.Len(t, list.Alarms, 1)
+	require.True(t, s.IsCorrupt())
+
+	_, err = maintenance.Alarm(t.Context(), &pb.AlarmRequest{
+		Action: pb.AlarmRequest_DEACTIVATE, MemberID: fakeVoter, Alarm: pb.AlarmType_CORRUPT,
+	})
+	require.NoError(t, err)
+	require.False(t, s.IsCorrupt())
+}
+
 // A comparison is incomplete if a member was left out, or if an alarm could not be raised.
 func TestIncompleteComparison(t *testing.T) {
 	store := newFakeStore()
