@@ -389,6 +389,24 @@ func TestDataDirLeftoverLogs(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
+// A failed Stat must not count as proof that the logs have been moved.
+func TestLogFilesAfterFailedStat(t *testing.T) {
+	failing := false
+	fsys := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if failing && op.Kind == errorfs.OpStat && op.Path == testDir+"/"+logFilesName {
+			return errorfs.ErrInjected
+		}
+		return nil
+	}))
+	d, _, err := openAndBind(fsys, testDir, testIdentity)
+	require.NoError(t, err)
+	failing = true
+	_, there, err := d.LogFiles()
+	require.ErrorIs(t, err, errorfs.ErrInjected)
+	require.False(t, there)
+	require.NoError(t, d.Close())
+}
+
 // TestDataDirCrash cuts the power at each step of creating a directory, and keeps none, some or all of the unsynced
 // data. The next start must find the directory either new or complete. If Bind had returned, it must be complete.
 func TestDataDirCrash(t *testing.T) {
