@@ -11,60 +11,63 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
+// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
 // go through admit. RangeStream goes through admitStream, because only its handler sees the request.
+type admitter struct {
+	// limiter is nil if there are no limits.
+	limiter   *admission.Limiter
+	store     Store
+	tracer    *tracer
+	refusals  *refusalLog
+	buffers   *bufferpool.Pool
+	longLists *longListSender
+}
 
 // admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
 // handler returns, except that a long list keeps them until its answer is sent.
-func (s *Server) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
-	if s.cfg.Admission == nil {
+func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
+	if a.limiter == nil {
 		return handler(ctx, req)
 	}
-	v := s.cfg.Admission.Arrive(method, req)
-	if err := s.waitForSeat(ctx, &v, req); err != nil {
+	v := a.limiter.Arrive(method, req)
+	if err := a.waitForSeat(ctx, &v, req); err != nil {
 		return nil, err
 	}
 	if v.IsList() {
-		return s.serveList(ctx, v, req, handler)
+		return a.serveList(ctx, v, req, handler)
 	}
 	defer v.Leave()
 	return handler(ctx, req)
 }
 
 // waitForSeat blocks until a call is admitted or refused.
-func (s *Server) waitForSeat(ctx context.Context, v *admission.Visit, req any) error {
+func (a *admitter) waitForSeat(ctx context.Context, v *admission.Visit, req any) error {
 	if v.Admitted() {
 		return nil
 	}
-	s.trace(ctx).Mark(tracing.Queued)
+	a.tracer.recordOf(ctx).Mark(tracing.Queued)
 	err := v.Wait(ctx, req)
-	s.waitEnded(ctx, req, err)
+	a.waitEnded(ctx, req, err)
 	return err
 }
 
 // waitEnded records the outcome of a call's wait for admission. It marks an admitted call in the trace, and logs a
 // refused call.
-func (s *Server) waitEnded(ctx context.Context, req any, err error) {
+func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
-		s.trace(ctx).Mark(tracing.Admitted)
+		a.tracer.recordOf(ctx).Mark(tracing.Admitted)
 	} else if ctx.Err() == nil {
-		s.logRefusal("too many requests are queued for execution", slog.String("request", fmt.Sprintf("%T", req)))
-	}
-}
-
-// logRefusal logs that a request was refused because of a limit.
-func (s *Server) logRefusal(reason string, what slog.Attr) {
-	if skipped, ok := s.refusals.Allow(s.clock.Now()); ok {
-		s.log.Warn("a request was refused", slog.String("reason", reason), what, slog.Int("suppressed", skipped))
+		a.refusals.add("too many requests are queued for execution", slog.String("request", fmt.Sprintf("%T", req)))
 	}
 }
 
 // serveList answers a list, and takes ownership of v.
-func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
+func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
 		if !held {
@@ -74,7 +77,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	long := v.IsLongList()
 	share := cpuShare{visit: &v, noProcessor: true}
 	if long {
-		if err := s.waitForProcessor(ctx, &v, req); err != nil {
+		if err := a.waitForProcessor(ctx, &v, req); err != nil {
 			return nil, err
 		}
 		share.noProcessor = false
@@ -95,7 +98,7 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	}
 	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // The sentinel is never wrapped.
 		held = true
-		return s.serveLongList(ctx, v, list, &share, handler)
+		return a.serveLongList(ctx, v, list, &share, handler)
 	}
 	r, ok := resp.(*pb.RangeResponse)
 	if err != nil || !ok {
@@ -107,20 +110,20 @@ func (s *Server) serveList(ctx context.Context, v admission.Visit, req any, hand
 	}
 	// Encode a long list here instead of in gRPC, so that the work counts against the CPU limit for long lists (see
 	// cpuShare).
-	resp, held = holdUntilSent(r, &s.codec.buffers, v), true
+	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
 
 // serveLongList answers a list that is too long to hold in memory. The request keeps its seats (its share of the
 // admission limit) until the last part of the answer is queued for sending, or until maxHold has passed.
-func (s *Server) serveLongList(
+func (a *admitter) serveLongList(
 	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
 ) (any, error) {
 	h := heldVisit{visit: v}
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	defer h.leave()
 	defer h.timer.Stop()
-	l, err := s.sendLong(ctx, r, share)
+	l, err := a.longLists.send(ctx, r, share)
 	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
 		return handler(evaluate.WithMaxAnswer(evaluate.WithRepeat(ctx), 0), r)
 	}
@@ -161,17 +164,17 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 
 // waitForProcessor blocks until a long list request may use the CPU. Only a limited number of long lists run at once
 // (see [admission.Visit.AcquireProcessor]).
-func (s *Server) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
+func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
 	// A linearizable list waits for a quorum before it calls AcquireProcessor. Otherwise, during a loss of quorum, it
 	// would occupy one of the few CPU slots that long lists share, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
 	for isFirst := true; ; isFirst = false {
-		if _, err := s.store.ReadIndex(ctx); err != nil {
+		if _, err := a.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
 		}
-		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || s.store.Leader() != 0 {
+		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
 		v.ReleaseProcessor() // The leader was lost meanwhile, so wait for the quorum again.
@@ -189,12 +192,12 @@ func bytesOf(r *pb.RangeResponse) int64 {
 
 // admitStream calls send once a RangeStream call is admitted. The call holds its seats until its last chunk is passed
 // to gRPC.
-func (s *Server) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
-	if s.cfg.Admission == nil {
+func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
+	if a.limiter == nil {
 		return send(r, stream)
 	}
-	v := s.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
-	if err := s.waitForSeat(stream.Context(), &v, r); err != nil {
+	v := a.limiter.Arrive(pb.KV_RangeStream_FullMethodName, r)
+	if err := a.waitForSeat(stream.Context(), &v, r); err != nil {
 		return err
 	}
 	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}}
@@ -203,7 +206,7 @@ func (s *Server) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send 
 	defer held.leave()
 	defer held.timer.Stop()
 	if v.IsLongList() {
-		if err := s.waitForProcessor(stream.Context(), &v, r); err != nil {
+		if err := a.waitForProcessor(stream.Context(), &v, r); err != nil {
 			return err
 		}
 		held.share.noProcessor = false

@@ -108,6 +108,9 @@ func (r *alarmSet) suspects(id uint64) bool {
 	})
 }
 
+// isCorrupt reports whether a CORRUPT alarm is raised, for any member.
+func (a *alarms) isCorrupt() bool { return a.now.Load().corrupt }
+
 // quotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
 	now := a.now.Load()

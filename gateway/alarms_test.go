@@ -79,17 +79,17 @@ func TestIncompleteComparison(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)
 	store.changed = s.RecordsChanged
-	require.True(t, s.compareMembers(t.Context()))
+	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 	store.missing = []uint64{fakeVoter}
-	require.False(t, s.compareMembers(t.Context()))
+	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 
 	store.missing, store.different = nil, []uint64{fakeVoter}
 	s.alarms.raiseSem <- struct{}{} // Another alarm is being raised.
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.False(t, s.compareMembers(expired))
+	require.False(t, corruptionMonitor{s.serviceBase}.compareMembers(expired))
 	<-s.alarms.raiseSem
-	require.True(t, s.compareMembers(t.Context()))
+	require.True(t, corruptionMonitor{s.serviceBase}.compareMembers(t.Context()))
 	require.True(t, s.IsCorrupt())
 }
 
@@ -112,11 +112,11 @@ func TestCorrupt(t *testing.T) {
 	code, _ := ask(s, http.MethodGet, "/readyz/data_corruption")
 	require.Equal(t, http.StatusOK, code)
 
-	s.compareMembers(t.Context())
+	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
 	require.Empty(t, alarmsNow(), "an alarm was raised although no member differs")
 	store.different = []uint64{fakeVoter}
-	s.compareMembers(t.Context())
-	s.compareMembers(t.Context()) // The second comparison must not raise another alarm.
+	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
+	corruptionMonitor{s.serviceBase}.compareMembers(t.Context()) // The second comparison must not raise another alarm.
 	got := alarmsNow()
 	require.Len(t, got, 1)
 	require.EqualValues(t, fakeVoter, got[0].MemberID)
@@ -173,7 +173,7 @@ func TestCorrupt(t *testing.T) {
 
 	store.different = []uint64{fakeMember, fakeVoter}
 	store.compared = store.different
-	s.compareMembers(t.Context())
+	corruptionMonitor{s.serviceBase}.compareMembers(t.Context())
 	got = alarmsNow()
 	require.Len(t, got, 1)
 	require.Zero(t, got[0].MemberID, "without a majority, the alarm must name no single member")

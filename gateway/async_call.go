@@ -65,7 +65,7 @@ func (c *asyncCall) prepare() (ok bool) {
 		return false
 	}
 	if _, isRead := c.req.(*pb.RangeRequest); !isRead {
-		op, by, err := s.prepareWrite(c.ctx, c.req, s.users.TryIdentify)
+		op, by, err := s.writer.prepareWrite(c.ctx, c.req, s.users.TryIdentify)
 		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
@@ -102,7 +102,7 @@ func (c *asyncCall) decode() bool {
 // enqueue queues the call until the admission limiter lets it run.
 func (c *asyncCall) enqueue() {
 	s := c.server
-	s.trace(c.ctx).Mark(tracing.Queued)
+	s.tracer.recordOf(c.ctx).Mark(tracing.Queued)
 	c.ticket = c.visit.Ticket(c)
 	c.call.OnEnd(c.dequeue, deadlineIn(s.cfg.Admission.MaxWait()))
 	c.ticket.Enqueue(c.ctx, c.req, s.startAdmitted)
@@ -124,7 +124,7 @@ func (c *asyncCall) dequeue(err error) {
 
 // refuse returns err to the client of a call that was not admitted.
 func (c *asyncCall) refuse(err error) {
-	c.server.waitEnded(c.ctx, c.req, err)
+	c.server.admitter.waitEnded(c.ctx, c.req, err)
 	c.answerNow(nil, err)
 }
 
@@ -148,21 +148,21 @@ func (c *asyncCall) response(reuse *reusedAnswers) (resp any, err error) {
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return c.server.writeResponse(c.proposal.Op, res, reuse), nil
+	return c.server.writer.writeResponse(c.proposal.Op, res, reuse), nil
 }
 
 // handle runs the call's handler, which may block.
 func (c *asyncCall) handle() (resp any, err error) {
 	defer c.recoverPanic(&err)
 	if r, ok := c.req.(*pb.RangeRequest); ok {
-		return (&kvServer{Server: c.server}).Range(c.ctx, r)
+		return c.server.kv.Range(c.ctx, r)
 	}
 	if c.deadline.IsZero() {
-		return c.server.write(c.ctx, c.req)
+		return c.server.writer.write(c.ctx, c.req)
 	}
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
-	if resp, err = c.server.write(ctx, c.req); codeOf(err) == codes.DeadlineExceeded && c.ctx.Err() == nil {
+	if resp, err = c.server.writer.write(ctx, c.req); codeOf(err) == codes.DeadlineExceeded && c.ctx.Err() == nil {
 		err = rpctypes.ErrGRPCTimeout
 	}
 	return resp, err

@@ -256,7 +256,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	r.requireTaken(t, 1)
 	_, err = s.alarms.change(ctx, false, s.alarms.now.Load().list[0])
 	require.NoError(t, err)
-	s.quota.bytes = 0
+	s.writer.quota.bytes = 0
 
 	// alice may change the key "a" until her role is revoked.
 	conn := dial(t, r.addr)
@@ -299,7 +299,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	refused(alice, "b", rpctypes.ErrGRPCPermissionDenied)
 	refused(ctx, "a", rpctypes.ErrGRPCUserEmpty)
 	refused(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, "x"), "a", rpctypes.ErrGRPCInvalidAuthToken)
-	require.NoError(t, s.changeAuth(root, func(st *auth.State) ([]auth.Write, error) {
+	require.NoError(t, (&authServer{serviceBase: s.serviceBase}).changeAuth(root, func(st *auth.State) ([]auth.Write, error) {
 		return st.RevokeRole("alice", "a")
 	}))
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
@@ -311,7 +311,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
 		s.users.Current() // Writes are asynchronous only after the users have been loaded.
-		s.quota = nil
+		s.writer.quota = nil
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
 	requireRPC(t, errInternal, err)
@@ -336,7 +336,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 		ended <- err
 	}()
 	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
-	r.server.quota = nil
+	r.server.writer.quota = nil
 	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
 	v = limiter.Arrive("", putOf("k"))

@@ -17,7 +17,7 @@ import (
 
 // authServer serves etcd's Auth service. Its reads are linearizable.
 type authServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeAuthServer
 }
 
@@ -248,12 +248,12 @@ func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRev
 }
 
 // changeAuth applies a change to users or roles. It fails unless the client is an administrator.
-func (s *Server) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
+func (s *authServer) changeAuth(ctx context.Context, change func(st *auth.State) ([]auth.Write, error)) error {
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	err := s.users.Change(bounded, func(st *auth.State) ([]auth.Write, error) {
 		// A migration copies the users from the source cluster, so refuse changes while it runs.
-		if err := s.checkNotMigrating(bounded); err != nil {
+		if err := checkNotMigrating(bounded, s.store); err != nil {
 			return nil, err
 		}
 		return change(st)

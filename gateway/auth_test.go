@@ -38,7 +38,7 @@ func populate(t *testing.T, s *Server, client pb.AuthClient) {
 	must(client.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: auth.Root, Role: auth.Root}))
 	must(client.RoleAdd(ctx, &pb.AuthRoleAddRequest{Name: "a"}))
 	p := &auth.Permission{Type: auth.ReadWrite, Key: []byte("a")}
-	must(nil, s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission("a", p) }))
+	must(nil, (&authServer{serviceBase: s.serviceBase}).changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission("a", p) }))
 	must(client.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "alice", Role: "a"}))
 	must(client.AuthEnable(ctx, &pb.AuthEnableRequest{}))
 	s.users.Invalidate()

@@ -26,8 +26,9 @@ const (
 
 // backupServer serves file-level backups of the state. Like Snapshot, it is restricted to administrators.
 type backupServer struct {
-	*Server
+	*serviceBase
 	backuppb.UnsafeBackupServer
+	stalls *stallMonitor
 }
 
 type backupStream = grpc.BidiStreamingServer[backuppb.CreateRequest, backuppb.CreateResponse]
@@ -67,7 +68,7 @@ func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
 	if err != nil {
 		return err
 	}
-	b.mayContinue = s.newCopyGuard(by, backuppb.Backup_Create_FullMethodName, b.bytes())
+	b.mayContinue = s.stalls.newCopyGuard(by, backuppb.Backup_Create_FullMethodName, b.bytes())
 	return b.sendAll()
 }
 

@@ -31,7 +31,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if err := stream.Send(&backuppb.ChangesResponse{Source: s.source()}); err != nil {
 		return err
 	}
-	out := changesSender{stream, s.newCopyGuard(by, backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
+	out := changesSender{stream, s.stalls.newCopyGuard(by, backuppb.Backup_Changes_FullMethodName, s.store.Bytes())}
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 

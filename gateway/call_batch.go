@@ -74,7 +74,7 @@ func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 			go c.refuse(err)
 			continue
 		}
-		s.waitEnded(c.ctx, c.req, nil)
+		s.admitter.waitEnded(c.ctx, c.req, nil)
 		b.add(c)
 	}
 	b.start()
@@ -98,7 +98,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	defer func() { _ = recover() }() // Ignore a panic: the call's handler will hit it again and log it.
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
-	fits, _ := b.server.quota.fits(p.Op)
+	fits, _ := b.server.writer.quota.fits(p.Op)
 	return fits && b.writes.Add(p, c.authVersion)
 }
 

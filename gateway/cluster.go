@@ -13,7 +13,7 @@ import (
 // clusterServer serves etcd's Cluster service. The headers of its answers have
 // no revision.
 type clusterServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeClusterServer
 }
 

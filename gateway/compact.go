@@ -18,7 +18,7 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
+	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
 	// Wait even if the revision is already compacted, as etcd does. The client may be retrying a request that timed
 	// out.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"context"
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
@@ -15,25 +14,16 @@ const (
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// identifyAdmin returns the caller, or an error if the caller is not an administrator. It needs no quorum.
-func (s *Server) identifyAdmin(ctx context.Context) (Caller, error) {
-	by, err := s.users.Identify(ctx)
-	if err == nil {
-		err = users.Admin(by)
-	}
-	return by, toGRPC(err)
-}
-
 // newCopyGuard returns a function to call before sending each chunk of a backup or snapshot. The function
 // returns an error if the copy has exceeded its time limit, or if the user is no longer an administrator.
 // The time limit grows with size, the total number of bytes.
-func (s *Server) newCopyGuard(by Caller, method string, size int64) (mayContinue func() error) {
-	began, limit := s.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
+func (m *stallMonitor) newCopyGuard(by Caller, method string, size int64) (mayContinue func() error) {
+	began, limit := m.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
 	return func() error {
-		if s.clock.Since(began) <= limit {
+		if m.clock.Since(began) <= limit {
 			return by.Recheck(users.Admin)
 		}
-		s.countStall(method)
+		m.count(method)
 		return errStalled
 	}
 }

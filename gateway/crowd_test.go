@@ -179,7 +179,7 @@ func (c *crowd) furnish() {
 	may := func(role string, kind auth.PermissionType, at spot) {
 		p := &auth.Permission{Type: kind}
 		p.Key, p.End = at.keys()
-		must(nil, c.server.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission(role, p) }))
+		must(nil, (&authServer{serviceBase: c.server.serviceBase}).changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.GrantPermission(role, p) }))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.identities)) {
 		must(users.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Options: &authpb.UserAddOptions{NoPassword: true}}))

@@ -20,6 +20,7 @@
 // # Files
 //
 //	server.go, config.go, store.go                   the server, its configuration, and the Store interface
+//	services.go, service_base.go                     construction of the services, and their shared dependencies
 //	http.go                                          HTTP on the client and metrics ports
 //	interceptor.go, unary_call.go, server_stream.go  gRPC interceptors for unary calls and streams
 //	async_call.go, call_batch.go, read_batch.go      batches of writes and of single-key reads
@@ -39,12 +40,15 @@
 //	alarms.go, quota.go, corruption_check.go         alarms, space quotas, and corruption checks
 //	records.go                                       refresh of cached cluster data
 //	stall_guard.go, copy_limit.go                    time limits for stalled clients, backups and snapshots
-//	metrics.go, tracing.go, slow_log.go              metrics, traces, and the log of slow calls
+//	metrics.go, tracing.go, *_log.go                 metrics, traces, and the logs of slow and refused calls
 //
 // This package encodes messages with the help of gateway/pbencode; gateway/transport frames and sends them.
 // migration.go is the destination's side of a migration, which gateway/migrate drives as a client.
 //
 // # Paths of requests
+//
+// The [Server] accepts and intercepts calls. The services answer them, and have no reference to the Server.
+// services.go passes each service its dependencies.
 //
 // Each method of the API checks its request and its caller (gateway/users), translates the request, calls the
 // [Store], and fills the header. Three requests show how the parts are joined:

@@ -13,8 +13,8 @@ import (
 
 // electionServer serves etcd's Election service, using the concurrency package of etcd's client library.
 type electionServer struct {
-	*Server
 	electionpb.UnsafeElectionServer
+	clients loopbackClients
 }
 
 var errNoLeaderKey = errors.New(`"leader" field must be provided`)
@@ -24,7 +24,7 @@ const observerLease = -1
 
 // Campaign waits until the caller is the leader. A cancelled call withdraws the candidate.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
 		session, err := orphanSession(ctx, client, r.Lease)
 		if err != nil {
 			return nil, err
@@ -42,7 +42,7 @@ func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignReq
 
 // Proclaim changes the leader's value.
 func (s *electionServer) Proclaim(ctx context.Context, r *electionpb.ProclaimRequest) (*electionpb.ProclaimResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.ProclaimResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.ProclaimResponse, error) {
 		e, err := resume(ctx, client, r.Leader)
 		if err != nil {
 			return nil, err
@@ -56,7 +56,7 @@ func (s *electionServer) Proclaim(ctx context.Context, r *electionpb.ProclaimReq
 
 // Resign gives up the leadership.
 func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest) (*electionpb.ResignResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.ResignResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.ResignResponse, error) {
 		e, err := resume(ctx, client, r.Leader)
 		if err != nil {
 			return nil, err
@@ -70,7 +70,7 @@ func (s *electionServer) Resign(ctx context.Context, r *electionpb.ResignRequest
 
 // Leader returns the current leader.
 func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest) (*electionpb.LeaderResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*electionpb.LeaderResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.LeaderResponse, error) {
 		session, err := orphanSession(ctx, client, observerLease)
 		if err != nil {
 			return nil, err
@@ -85,7 +85,7 @@ func (s *electionServer) Leader(ctx context.Context, r *electionpb.LeaderRequest
 
 // Observe streams each new leader and value until the call ends.
 func (s *electionServer) Observe(r *electionpb.LeaderRequest, stream grpc.ServerStreamingServer[electionpb.LeaderResponse]) error {
-	client, ctx, end, err := s.callAs(stream.Context())
+	client, ctx, end, err := s.clients.callAs(stream.Context())
 	if err != nil {
 		return err
 	}

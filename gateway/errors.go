@@ -25,7 +25,7 @@ var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the resp
 	"changed: a write sent to a follower can return at most 64 MiB of keys and values; send the request "+
 	"directly to the leader, or request fewer keys")
 
-// errMirroring is returned for a write during a migration. Prefer Server.errMigrating, which also names the cluster
+// errMirroring is returned for a write during a migration. Prefer migratingError, which also names the cluster
 // being migrated.
 var errMirroring = status.Error(codes.FailedPrecondition, "pebbledash: a migration is running; client writes are refused until it ends")
 

@@ -31,8 +31,3 @@ func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.RaftTerm = hs.store.Term()
 	return h
 }
-
-// header returns a new header for an answer at revision. A revision of 0 means the store's current revision.
-func (s *Server) header(revision int64) *pb.ResponseHeader {
-	return s.headers.fill(new(pb.ResponseHeader), revision)
-}

@@ -28,14 +28,10 @@ const (
 
 // historyServer serves the History service. A user who may read a key now may also read its history.
 type historyServer struct {
-	*Server
+	*serviceBase
 	historypb.UnsafeHistoryServer
 	// running is a semaphore. It holds one token for each running read.
 	running chan struct{}
-}
-
-func newHistoryServer(s *Server) *historyServer {
-	return &historyServer{Server: s, running: make(chan struct{}, maxHistoryReads)}
 }
 
 type versionsStream = grpc.ServerStreamingServer[historypb.VersionsResponse]
@@ -84,7 +80,7 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 // readVersions reads the versions of keys. It translates errors to gRPC errors, but returns the callbacks' errors
 // unchanged.
 func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
-	done, err := s.AcquireHistorySlot(ctx)
+	done, err := s.acquireSlot(ctx)
 	if err != nil {
 		return err
 	}
@@ -138,15 +134,18 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 // AcquireHistorySlot waits for one of the maxHistoryReads slots for reading the history. The caller must call the
 // returned function after its read. AcquireHistorySlot fails if this member has a CORRUPT alarm.
 func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
+	return s.history.acquireSlot(ctx)
+}
+
+func (s *historyServer) acquireSlot(ctx context.Context) (done func(), err error) {
 	if s.isSuspect() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()
-	running := s.history.running
 	select {
-	case running <- struct{}{}:
-		return func() { <-running }, nil
+	case s.running <- struct{}{}:
+		return func() { <-s.running }, nil
 	case <-ctx.Done():
 		return nil, toGRPC(ctx.Err())
 	case <-s.stopping:

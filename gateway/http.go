@@ -30,7 +30,7 @@ import (
 func (s *Server) initHTTP() {
 	cfg := &s.cfg
 	s.access = httpaccess.New(httpaccess.Config{Origins: cfg.CORSOrigins, Hosts: cfg.HostWhitelist, Logger: s.log, Clock: s.clock})
-	checker := health.New(probeTarget{s}, cfg.Registerer, s.log)
+	checker := health.New(probeTarget{s.serviceBase}, cfg.Registerer, s.log)
 	etcd := pages.Etcd{
 		ServerVersion: cfg.ServerVersion, ClusterVersion: cfg.ClusterVersion, StorageVersion: cfg.StorageVersion,
 		Metrics:   promhttp.InstrumentMetricHandler(cfg.Registerer, promhttp.HandlerFor(cfg.Gatherer, promhttp.HandlerOpts{})),
@@ -134,7 +134,7 @@ func (s *Server) storeChecks() (checks []health.Check) {
 var healthKey = []byte("health")
 
 // probeTarget implements health.Member.
-type probeTarget struct{ *Server }
+type probeTarget struct{ *serviceBase }
 
 func (p probeTarget) Alive() error    { return toGRPC(p.store.Alive(healthKey)) }
 func (p probeTarget) HasLeader() bool { return p.store.Leader() != 0 }
@@ -148,7 +148,7 @@ func (p probeTarget) Alarms() (names []string) {
 }
 
 func (p probeTarget) Read(ctx context.Context, serializable bool) error {
-	if p.lifetime.Err() != nil {
+	if p.isStopping() {
 		return errors.New("the member is stopping")
 	}
 	if p.cfg.Serving != nil {

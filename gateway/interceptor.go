@@ -52,7 +52,7 @@ func requiresLeader(md metadata.MD) bool {
 
 // panicError logs the panic of a handler, and returns the error for the client. It does not log the
 // request, which may hold a value.
-func (s *Server) panicError(method string, p any) error {
+func (s *serviceBase) panicError(method string, p any) error {
 	s.log.Error("a request caused a panic; only this request failed",
 		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
 	return errInternal

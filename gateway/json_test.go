@@ -64,7 +64,7 @@ func TestJSONAfterTheEnd(t *testing.T) {
 	s.Close()
 	code, _ := ask(s, http.MethodPost, "/v3/kv/put")
 	require.Equal(t, http.StatusServiceUnavailable, code)
-	_, err := (&lockServer{Server: s}).Unlock(t.Context(), nil)
+	_, err := (&lockServer{clients: loopbackClients{s.loopback, s.lifetime}}).Unlock(t.Context(), nil)
 	require.Error(t, err)
 }
 

@@ -4,23 +4,29 @@ import (
 	"context"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // kvServer serves etcd's KV service.
 type kvServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeKVServer
+	writer          *writer
+	admitter        *admitter
+	resourceWatches *resourceWatches
+	buffers         *bufferpool.Pool
 }
 
 // Put writes one key.
 func (s *kvServer) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
-	return typed[*pb.PutResponse](s.write(ctx, r))
+	return typed[*pb.PutResponse](s.writer.write(ctx, r))
 }
 
 // DeleteRange deletes keys, all at one revision. If there is nothing to delete, the revision does not
 // change.
 func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
-	return typed[*pb.DeleteRangeResponse](s.write(ctx, r))
+	return typed[*pb.DeleteRangeResponse](s.writer.write(ctx, r))
 }
 
 func typed[R any](resp any, err error) (R, error) {

@@ -20,8 +20,10 @@ const maxLeaseIDTries = 4
 
 // leaseServer serves etcd's Lease service.
 type leaseServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeLeaseServer
+	writer   *writer
+	failures streamFailures
 }
 
 // LeaseGrant creates a lease, with the client's ID or a random one.
@@ -41,7 +43,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		if r.ID == 0 && !lost {
 			id = rand.Int64() // Like etcd's lease IDs, the result is never negative.
 		}
-		res, err := s.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
+		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
 		switch {
 		case err == nil:
 			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
@@ -70,7 +72,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by Caller) error {
+	res, err := s.writer.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by Caller) error {
 		if err := users.Authenticated(by); err != nil {
 			return err
 		}
@@ -155,7 +157,7 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			return nil
 		}
 		if err != nil {
-			s.streamFailed(stream.Context(), err, s.metrics.keepAliveReceive)
+			s.streamFailed(stream.Context(), err, s.failures.receive)
 			return err
 		}
 		// Build the header before renewing. Otherwise the header could show a revision at which the lease is
@@ -172,7 +174,7 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			return toGRPC(err)
 		}
 		if err := stream.Send(resp); err != nil {
-			s.streamFailed(stream.Context(), err, s.metrics.keepAliveSend)
+			s.streamFailed(stream.Context(), err, s.failures.send)
 			return err
 		}
 	}

@@ -12,13 +12,13 @@ import (
 // lockServer serves etcd's Lock service. It is built on the mutex of etcd's client library. Callers of the service and
 // direct users of that mutex therefore exclude each other.
 type lockServer struct {
-	*Server
 	lockpb.UnsafeLockServer
+	clients loopbackClients
 }
 
 // Lock waits for a lock. A cancelled call gives up its place in the queue.
 func (s *lockServer) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.LockResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*lockpb.LockResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*lockpb.LockResponse, error) {
 		session, err := orphanSession(ctx, client, r.Lease)
 		if err != nil {
 			return nil, err
@@ -33,7 +33,7 @@ func (s *lockServer) Lock(ctx context.Context, r *lockpb.LockRequest) (*lockpb.L
 
 // Unlock releases a lock.
 func (s *lockServer) Unlock(ctx context.Context, r *lockpb.UnlockRequest) (*lockpb.UnlockResponse, error) {
-	return asCaller(ctx, s.Server, func(ctx context.Context, client *clientv3.Client) (*lockpb.UnlockResponse, error) {
+	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*lockpb.UnlockResponse, error) {
 		resp, err := client.Delete(ctx, string(r.Key))
 		if err != nil {
 			return nil, err

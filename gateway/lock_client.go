@@ -10,18 +10,26 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/loopback"
 )
+
+// loopbackClients creates etcd clients that call this server. The Lock and Election services use them.
+type loopbackClients struct {
+	loopback *loopback.Loopback
+	lifetime context.Context //nolint:containedctx // It ends when the server stops.
+}
 
 // callAs returns a client that calls this server on behalf of the user in ctx. The client stays open until cleanup is
 // called. The returned context is cancelled when ctx ends or the server stops.
-func (s *Server) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
-	conn, err := s.loopback.Trusted()
+func (c loopbackClients) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
+	conn, err := c.loopback.Trusted()
 	if err != nil {
 		return nil, nil, nil, rpctypes.ErrGRPCStopped
 	}
-	ctx, release := s.loopback.OnBehalfOf(ctx)
+	ctx, release := c.loopback.OnBehalfOf(ctx)
 	bound, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(s.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
+	stop := context.AfterFunc(c.lifetime, func() { cancel(rpctypes.ErrGRPCStopped) })
 	// The client outlives ctx, so that it can clean up after a cancelled call.
 	client = clientv3.NewCtxClient(context.WithoutCancel(ctx))
 	client.KV = retryingKV{clientv3.NewKVFromKVClient(pb.NewKVClient(conn), client)}
@@ -93,12 +101,11 @@ func (t *retryingTxn) Commit() (*clientv3.TxnResponse, error) {
 	}
 }
 
-// asCaller runs the callback with a client that acts on behalf of the user in ctx (see Server.callAs). It closes the
-// client afterwards.
+// asCaller runs the callback with a client that acts on behalf of the user in ctx. It closes the client afterwards.
 func asCaller[R any](
-	ctx context.Context, s *Server, do func(context.Context, *clientv3.Client) (*R, error),
+	ctx context.Context, clients loopbackClients, do func(context.Context, *clientv3.Client) (*R, error),
 ) (*R, error) {
-	client, ctx, end, err := s.callAs(ctx)
+	client, ctx, end, err := clients.callAs(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +115,7 @@ func asCaller[R any](
 }
 
 // callError converts an error from the etcd client into an error for the gRPC caller. bound is the context that
-// [Server.callAs] returned with that client.
+// [loopbackClients.callAs] returned with that client.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

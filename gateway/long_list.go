@@ -43,7 +43,7 @@ func mayBeLong(r *pb.RangeRequest) bool {
 
 // longList is an answer to a Range that is sent while it is still being read from the store.
 type longList struct {
-	server *Server
+	sender *longListSender
 	ctx    context.Context //nolint:containedctx // It is the call's context.
 	share  *cpuShare
 	guard  stallGuard
@@ -60,18 +60,25 @@ type longList struct {
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
 	// padded is set if the list exceeds grpcDefaultLimit, but might fit without its padding (see [appendPadding]).
-	// sendLong then returns errPaddingExceedsLimit, and the caller sends the list in one piece.
+	// The sender then returns errPaddingExceedsLimit, and the caller sends the list in one piece.
 	padded bool
 }
 
-// sendLong reads the range r from the store, and sends it to the client in parts.
-func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
+// longListSender answers ranges with longLists.
+type longListSender struct {
+	*serviceBase
+	codec  *codec
+	stalls *stallMonitor
+}
+
+// send reads the range r from the store, and sends it to the client in parts.
+func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
 	l := &longList{
-		server: s, ctx: ctx, share: share, guard: s.stallGuard(pb.KV_Range_FullMethodName),
+		sender: s, ctx: ctx, share: share, guard: s.stalls.newGuard(pb.KV_Range_FullMethodName),
 		part: listPart{pool: &s.codec.buffers, maxBytes: streamChunkBytes},
 	}
 	defer l.part.drop()
@@ -95,7 +102,7 @@ func (s *Server) sendLong(ctx context.Context, r *pb.RangeRequest, share *cpuSha
 
 // begin announces the length of the answer.
 func (l *longList) begin(e evaluate.Extent) (err error) {
-	l.end = listEnd{l.server.header(e.Revision), e.Count > e.Keys, e.Count}
+	l.end = listEnd{l.sender.header(e.Revision), e.Count > e.Keys, e.Count}
 	l.part.grow(firstPart)
 	l.part.b = l.end.appendPrefix(l.part.b)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
@@ -104,7 +111,7 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	if l.padded {
 		return errPaddingExceedsLimit
 	}
-	l.server.codec.sent.Add(int64(size))
+	l.sender.codec.sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
 	return err
 }
@@ -131,9 +138,9 @@ func (l *longList) send() error {
 	}
 	if !l.out.Ready() {
 		l.share.release()
-		began := l.server.clock.Now()
+		began := l.sender.clock.Now()
 		err := l.guard.waitReady(l.out)
-		l.waitTime += l.server.clock.Since(began)
+		l.waitTime += l.sender.clock.Since(began)
 		if err == nil {
 			err = l.share.acquire(l.ctx)
 		}

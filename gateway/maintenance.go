@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"strings"
+	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,8 +17,10 @@ import (
 // maintenanceServer serves etcd's Maintenance service. Every user may ask for the status and list alarms. All
 // other requests require an administrator.
 type maintenanceServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeMaintenanceServer
+	stalls       *stallMonitor
+	defragmented sync.Once
 }
 
 // Status returns the state of this member.

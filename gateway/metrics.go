@@ -30,11 +30,11 @@ const maxClientVersionLen = 32
 type serverMetrics struct {
 	methods map[string]*methodMetrics
 
-	keepAliveReceive, keepAliveSend prometheus.Counter
-	alarms                          *prometheus.GaugeVec
-	requestSeconds                  *prometheus.HistogramVec
-	stalledStreams                  prometheus.Counter
-	largeWatchBytes                 prometheus.Gauge
+	keepAliveFailures, watchFailures streamFailures
+	alarms                           *prometheus.GaugeVec
+	requestSeconds                   *prometheus.HistogramVec
+	stalledStreams                   prometheus.Counter
+	largeWatchBytes                  prometheus.Gauge
 
 	clientRequests *prometheus.CounterVec
 	// versions maps a client version to a *[2]prometheus.Counter: one counter for unary calls, then one for streams.
@@ -128,8 +128,10 @@ func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority 
 		"Calls that the server ended because the client stopped reading or sending.").WithLabelValues()
 	failures := counter("etcd", "network", "server_stream_failures_total",
 		"The total number of stream failures from the local server.", "Type", "API")
-	m.keepAliveReceive = failures.WithLabelValues("receive", "lease-keepalive")
-	m.keepAliveSend = failures.WithLabelValues("send", "lease-keepalive")
+	failuresOf := func(api string) streamFailures {
+		return streamFailures{receive: failures.WithLabelValues("receive", api), send: failures.WithLabelValues("send", api)}
+	}
+	m.keepAliveFailures, m.watchFailures = failuresOf("lease-keepalive"), failuresOf("watch")
 
 	bytes := func(name, help string, n *atomic.Int64) {
 		auto.NewCounterFunc(prometheus.CounterOpts{
@@ -348,3 +350,6 @@ func onlyRanges(req any) bool {
 	}
 	return true
 }
+
+// streamFailures counts the streams of one API that failed to receive or to send.
+type streamFailures struct{ receive, send prometheus.Counter }

@@ -40,14 +40,15 @@ const (
 
 // migrationServer serves the Migration service. Only administrators may call it.
 type migrationServer struct {
-	*Server
+	*serviceBase
 	migrationpb.UnsafeMigrationServer
+	quota *quota
 	// mirrors is a semaphore. Each Mirror stream takes a token from it, and returns the token when it ends.
 	mirrors chan struct{}
 }
 
-func newMigrationServer(s *Server) *migrationServer {
-	m := &migrationServer{Server: s, mirrors: make(chan struct{}, maxMirrors)}
+func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
+	m := &migrationServer{serviceBase: base, quota: q, mirrors: make(chan struct{}, maxMirrors)}
 	for range maxMirrors {
 		m.mirrors <- struct{}{}
 	}
@@ -90,18 +91,9 @@ func loadMigrations(version int64, rows map[string][]byte, err error) (migration
 	return m, err
 }
 
-// migrations reads the migrations from this member's local state. Use migrationsNow for a linearizable read.
-func (s *Server) migrations() (migrations, error) {
-	return loadMigrations(s.store.Records(member.MirrorTable))
-}
-
-func (s *migrationServer) migrationsNow(ctx context.Context) (migrations, error) {
-	return loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
-}
-
-// errMigrating returns the error for a write during a migration.
-func (s *Server) errMigrating() error {
-	m, err := s.migrations()
+// migratingError returns the error for a write during a migration.
+func migratingError(store Store) error {
+	m, err := loadMigrations(store.Records(member.MirrorTable))
 	if err != nil || m.running == nil {
 		return toGRPC(evaluate.ErrMirroring)
 	}
@@ -111,10 +103,10 @@ func (s *Server) errMigrating() error {
 }
 
 // checkNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
-func (s *Server) checkNotMigrating(ctx context.Context) error {
-	m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
+func checkNotMigrating(ctx context.Context, store Store) error {
+	m, err := loadMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
 	if err == nil && m.running != nil {
-		err = s.errMigrating()
+		err = migratingError(store)
 	}
 	return err
 }
@@ -145,7 +137,7 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	for {
-		m, err := s.migrationsNow(ctx)
+		m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
 		if err == nil {
 			err = fn(ctx, m)
 		}
@@ -179,7 +171,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			}
 			m.version++
 		case m.running.ClusterID != from.ClusterId:
-			return s.errMigrating()
+			return migratingError(s.store)
 		}
 		if r.Base > max(m.running.Base, m.running.GapEnd, s.store.Revision()) {
 			// The source has compacted revisions that were not copied yet.
@@ -258,7 +250,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	m, err := s.migrationsNow(ctx)
+	m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -311,11 +303,11 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 		if err != nil {
 			return err
 		}
-		m, err := s.migrations()
+		m, err := loadMigrations(s.store.Records(member.MirrorTable))
 		if err == nil {
 			err = m.checkSource(clusterID)
 		}
-		if err == nil && s.IsCorrupt() {
+		if err == nil && s.alarms.isCorrupt() {
 			err = rpctypes.ErrGRPCCorrupt
 		}
 		if err == nil && op.Check() != nil {
@@ -394,7 +386,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		if err == nil && revision != r.Revision {
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: cannot finish the migration: the destination is at revision %d, but the request expects revision %d", revision, r.Revision)
 		}
-		if err == nil && s.IsCorrupt() {
+		if err == nil && s.alarms.isCorrupt() {
 			err = rpctypes.ErrGRPCCorrupt
 		}
 		if why := s.quota.lowSpaceWarning(); err == nil && why != "" {

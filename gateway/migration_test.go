@@ -62,11 +62,11 @@ func TestImportFindsSurplusUsers(t *testing.T) {
 	_, err := store.WriteRecords(t.Context(), auth.Table, 0, []mvcc.RecordWrite{{Key: "secret", Value: []byte("{}")}})
 	require.NoError(t, err)
 	require.True(t, auth.IsSecret("secret"))
-	require.NoError(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "a login has added this row")
+	require.NoError(t, (&migrationServer{serviceBase: s.serviceBase}).importUsers(t.Context(), nil), "a login has added this row")
 
 	_, err = store.WriteRecords(t.Context(), auth.Table, 1, []mvcc.RecordWrite{{Key: "surplus", Value: []byte("{}")}})
 	require.NoError(t, err)
-	require.ErrorContains(t, (&migrationServer{Server: s}).importUsers(t.Context(), nil), "differ from the source's")
+	require.ErrorContains(t, (&migrationServer{serviceBase: s.serviceBase}).importUsers(t.Context(), nil), "differ from the source's")
 }
 
 func TestMigrationFromItself(t *testing.T) {

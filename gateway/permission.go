@@ -8,8 +8,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // The functions in this file call gateway/users, and translate its errors to gRPC errors.
@@ -27,29 +25,17 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 }
 
 // checkPermission checks the caller against a rule, using this member's local copy of the users and roles.
-func (s *Server) checkPermission(ctx context.Context, may users.Rule) error {
+func (s *serviceBase) checkPermission(ctx context.Context, may users.Rule) error {
 	return toGRPC(s.users.Check(ctx, may))
 }
 
-// doAs runs a write on behalf of a caller, if the given rule permits it.
-func (s *Server) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
-	err = s.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
-		res, err = s.do(ctx, op, checked)
-		return err
-	})
-	return res, toGRPC(err)
-}
-
-// read runs a range or a read-only transaction, if the given rule permits it.
-func (s *Server) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
+// identifyAdmin returns the caller, or an error if the caller is not an administrator. It needs no quorum.
+func (s *serviceBase) identifyAdmin(ctx context.Context) (Caller, error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {
-		err = s.users.Read(ctx, by, serializable, may, func(checked member.TableVersion) (err error) {
-			res, err = s.store.Read(ctx, op, serializable, checked)
-			return err
-		})
+		err = users.Admin(by)
 	}
-	return res, toGRPC(err)
+	return by, toGRPC(err)
 }
 
 // Caller is the sender of a request.

@@ -35,6 +35,18 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	return &a.resp, nil
 }
 
+// read runs a range or a read-only transaction, if the given rule permits it.
+func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
+	by, err := s.users.Identify(ctx)
+	if err == nil {
+		err = s.users.Read(ctx, by, serializable, may, func(checked member.TableVersion) (err error) {
+			res, err = s.store.Read(ctx, op, serializable, checked)
+			return err
+		})
+	}
+	return res, toGRPC(err)
+}
+
 // rangeReadRule returns the permission rule for reading the range r.
 func rangeReadRule(r *pb.RangeRequest) users.Rule {
 	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
@@ -48,7 +60,7 @@ func (e streamError) Unwrap() error { return e.error }
 // RangeStream is like Range, but sends the answer in chunks. Only the last chunk has the fields Header,
 // More and Count, so the merged chunks equal the answer of Range.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
-	return s.admitStream(r, stream, s.sendChunks)
+	return s.admitter.admitStream(r, stream, s.sendChunks)
 }
 
 func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) error {
@@ -64,7 +76,7 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 	}
 	op := toRange(r)
 
-	part := listPart{pool: &s.codec.buffers, maxBytes: s.cfg.StreamChunkBytes}
+	part := listPart{pool: s.buffers, maxBytes: s.cfg.StreamChunkBytes}
 	defer part.drop()
 	send := func(end listEnd) error {
 		if err := s.users.RecheckStream(stream.Context(), by, r); err != nil {

@@ -16,13 +16,13 @@ type SearchFunc func(ctx context.Context, r *searchpb.FindRequest, visible func(
 
 // searchServer serves the Search service.
 type searchServer struct {
+	*serviceBase
 	searchpb.UnsafeSearchServer
-	server *Server
 }
 
 // Find searches the keys that the caller may read.
-func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
-	by, err := s.server.users.CheckStream(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
+func (s *searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+	by, err := s.users.CheckStream(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Serializable: r.Serializable})
 	if errors.Is(err, auth.ErrPermissionDenied) {
 		if _, unknown := by.State.User(by.User()); unknown == nil {
 			err = nil // Any known user may search; the result has only the keys that the user may read.
@@ -31,13 +31,17 @@ func (s searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*searc
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	return s.server.Find(ctx, by, r)
+	return s.findAs(ctx, by, r)
 }
 
 // Find searches on behalf of a caller that is already authenticated. It covers only the keys that the caller
 // may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
-	found, err := s.Search(ctx, r, by.Visible)
+	return s.search.findAs(ctx, by, r)
+}
+
+func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
+	found, err := s.run(ctx, r, by.Visible)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -49,6 +53,10 @@ func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (
 
 // Search calls Config.Search. If this member's data may be corrupt, it returns an error instead.
 func (s *Server) Search(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
+	return s.search.run(ctx, r, visible)
+}
+
+func (s *searchServer) run(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
 	if s.cfg.Search == nil {
 		return nil, unimplemented("search is not enabled on this server")
 	}

@@ -4,33 +4,22 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"log/slog"
 	"math"
 	"net"
 	"net/http"
 	"sync"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/health"
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/connmux"
-	"github.com/pebbledash/pebbledash/gateway/electionpb"
-	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
-	"github.com/pebbledash/pebbledash/gateway/lockpb"
 	"github.com/pebbledash/pebbledash/gateway/loopback"
-	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 	"github.com/pebbledash/pebbledash/gateway/pages"
-	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/gateway/transport"
-	"github.com/pebbledash/pebbledash/gateway/users"
-	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
@@ -41,15 +30,9 @@ const (
 	connWindow   = 4 << 20
 )
 
-// Server serves etcd's protocol from a Store.
+// Server serves etcd's protocol from a Store. It accepts calls, intercepts them, and passes them to the services.
 type Server struct {
-	cfg   Config
-	store Store
-	// reader answers the asyncCalls that are reads.
-	reader  *batchReader
-	log     *slog.Logger
-	clock   clock.Clock
-	headers headers
+	*serviceBase
 	metrics *serverMetrics
 	tracer  *tracer
 	codec   *codec
@@ -70,23 +53,21 @@ type Server struct {
 	clientPages, opsPages *pages.Mux
 	access                *httpaccess.Policy
 
-	users   *users.Authority
-	alarms  *alarms
-	quota   *quota
+	kv      *kvServer
 	history *historyServer
+	search  *searchServer
 
-	resourceWatches resourceWatches
+	admitter *admitter
+	writer   *writer
+	// reader answers the asyncCalls that are reads.
+	reader *batchReader
+	stalls *stallMonitor
 
 	slowCalls     throttle.Throttle
-	stalledCalls  throttle.Throttle
-	refusals      throttle.Throttle
 	leaderStreams leaderStreams
-	defragmented  sync.Once
 
-	// stopping is closed when the server begins to stop. Closing it ends long-lived calls, such as watches.
-	stopping chan struct{}
 	stopOnce sync.Once
-	// lifetime is cancelled when the channel Server.stopping is closed.
+	// lifetime is cancelled when the server begins to stop.
 	lifetime    context.Context
 	endLifetime context.CancelFunc
 	// background tracks the goroutines that live as long as the server.
@@ -96,17 +77,11 @@ type Server struct {
 // New returns a server for an open store. Call Stop or Close, even if Serve was never called.
 func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
-	s := &Server{
-		cfg:      cfg,
-		store:    store,
-		log:      cfg.Logger,
-		clock:    cfg.Clock,
-		headers:  newHeaders(store),
-		codec:    new(codec),
-		health:   health.NewServer(),
-		stopping: make(chan struct{}),
-	}
+	s := &Server{codec: new(codec), health: health.NewServer()}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
+	s.serviceBase = &serviceBase{
+		cfg: cfg, store: store, headers: newHeaders(store), log: cfg.Logger, clock: cfg.Clock, stopping: s.lifetime.Done(),
+	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },
 		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow))
@@ -118,28 +93,10 @@ func New(cfg Config, store Store) *Server {
 	s.metrics = newServerMetrics(&cfg, s.codec, s.mux.Connections(), s.users)
 	s.tracer = newTracer(&cfg)
 	s.alarms = newAlarms(store, cfg.Routes, cfg.Logger, s.metrics.alarms)
-	s.quota = newQuota(&cfg, store, s.alarms)
+	s.stalls = &stallMonitor{log: s.log, clock: s.clock, stalled: s.metrics.stalledStreams}
 	s.grpc = s.newGRPCServer()
 	s.inner = grpc.NewServer(s.options(loopback.Credentials())...)
-	watch, migration := newWatchServer(s), newMigrationServer(s)
-	s.history = newHistoryServer(s)
-	for _, g := range [...]grpcServer{s.grpc, s.inner} {
-		pb.RegisterKVServer(g, &kvServer{Server: s})
-		pb.RegisterWatchServer(g, watch)
-		pb.RegisterLeaseServer(g, &leaseServer{Server: s})
-		pb.RegisterClusterServer(g, &clusterServer{Server: s})
-		pb.RegisterMaintenanceServer(g, &maintenanceServer{Server: s})
-		pb.RegisterAuthServer(g, &authServer{Server: s})
-		lockpb.RegisterLockServer(g, &lockServer{Server: s})
-		electionpb.RegisterElectionServer(g, &electionServer{Server: s})
-		migrationpb.RegisterMigrationServer(g, migration)
-		backuppb.RegisterBackupServer(g, &backupServer{Server: s})
-		historypb.RegisterHistoryServer(g, s.history)
-		searchpb.RegisterSearchServer(g, searchServer{server: s})
-		// As in etcd, the health service knows only the empty service name, which stands for the whole
-		// server.
-		healthpb.RegisterHealthServer(g, s.health)
-	}
+	s.registerServices()
 	s.metrics.addMethods(&cfg, s.grpc)
 	if t, ok := s.grpc.(*transport.Server); ok {
 		s.enableAsync(t)
@@ -148,8 +105,8 @@ func New(cfg Config, store Store) *Server {
 	s.initHTTP()
 	s.background.Go(s.monitorLeader)
 	if cfg.CorruptCheckTime > 0 || cfg.CompactHashCheckTime > 0 {
-		compacted := store.Compacted()
-		s.background.Go(func() { s.monitorCorruption(compacted) })
+		monitor, compacted := corruptionMonitor{s.serviceBase}, store.Compacted()
+		s.background.Go(func() { monitor.run(s.lifetime, compacted) })
 	}
 	s.background.Go(func() { _ = s.http.Serve(s.mux.HTTPListener()) })
 	return s
@@ -160,10 +117,7 @@ func New(cfg Config, store Store) *Server {
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
-func (s *Server) IsCorrupt() bool { return s.alarms.now.Load().corrupt }
-
-// isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
-func (s *Server) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
+func (s *Server) IsCorrupt() bool { return s.alarms.isCorrupt() }
 
 // grpcServer is a *transport.Server or a *grpc.Server.
 type grpcServer interface {
@@ -189,7 +143,7 @@ func (s *Server) newGRPCServer() grpcServer {
 		Unary:             s.unary,
 		Stream:            s.stream,
 		Repeatable:        isReadOnlyAnswer,
-		Stalled:           s.countStall,
+		Stalled:           s.stalls.count,
 		HTTP:              http.HandlerFunc(s.serveHTTP),
 		MaxMessageBytes:   s.cfg.MaxRequestBytes + recvOverhead,
 		MaxStreams:        s.cfg.MaxConcurrentStreams,
@@ -287,19 +241,8 @@ func (s *Server) Close() {
 func (s *Server) beginStop() {
 	s.stopOnce.Do(func() {
 		s.health.Shutdown()
-		close(s.stopping)
 		s.endLifetime()
 		s.loopback.Shutdown()
 		s.mux.Close()
 	})
-}
-
-// streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
-func (s *Server) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
-	if ctx.Err() != nil {
-		s.log.Debug("a client disconnected from its stream", slog.Any("error", err))
-		return
-	}
-	s.log.Warn("a stream failed", slog.Any("error", err))
-	failures.Inc()
 }

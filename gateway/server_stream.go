@@ -45,7 +45,7 @@ type serverStream struct {
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
-		ServerStream: s.guardStream(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
+		ServerStream: s.stalls.guardStream(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
 	if s.tracer != nil && traced(method) {

@@ -22,7 +22,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
 	err = s.store.Snapshot(stream.Context(), func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
-		out.left, out.mayContinue = size, s.newCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
+		out.left, out.mayContinue = size, s.stalls.newCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
 		return out
 	})
 	if err == nil {

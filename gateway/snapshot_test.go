@@ -112,7 +112,7 @@ func TestSnapshotFails(t *testing.T) {
 			s := New(Config{}, store)
 			t.Cleanup(s.Close)
 			sink := &snapshotSink{fail: c.fail}
-			require.ErrorContains(t, (&maintenanceServer{Server: s}).Snapshot(&pb.SnapshotRequest{}, sink), c.want)
+			require.ErrorContains(t, (&maintenanceServer{serviceBase: s.serviceBase, stalls: s.stalls}).Snapshot(&pb.SnapshotRequest{}, sink), c.want)
 			require.Len(t, sink.got, c.sent, "a failed snapshot must not send a checksum")
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
@@ -13,6 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
 // While the server sends a list or a backup, it pins an old state of the store, and deleted data cannot be freed. So
@@ -37,10 +40,27 @@ var pinningMethods = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
+// stallMonitor creates the guards against stalled clients. It counts and logs the calls that they end.
+type stallMonitor struct {
+	log     *slog.Logger
+	clock   clock.Clock
+	stalled prometheus.Counter
+	lines   throttle.Throttle
+}
+
+// count records that a call of method was ended because its client stalled.
+func (m *stallMonitor) count(method string) {
+	m.stalled.Inc()
+	if skipped, ok := m.lines.Allow(m.clock.Now()); ok {
+		m.log.Warn("ended a call because its client stopped reading or sending",
+			slog.String("method", method), slog.Int("suppressed", skipped))
+	}
+}
+
 // stallGuard ends a call that has waited too long for its client. Only the handler's goroutine may use the guard.
 type stallGuard struct {
-	server *Server
-	method string
+	monitor *stallMonitor
+	method  string
 	// left is how much longer the call may wait.
 	left time.Duration
 	// stopping is closed when the server stops, which aborts the wait. It is nil if the call is allowed to finish
@@ -48,8 +68,8 @@ type stallGuard struct {
 	stopping <-chan struct{}
 }
 
-func (s *Server) stallGuard(method string) stallGuard {
-	return stallGuard{server: s, method: method, left: maxStall}
+func (m *stallMonitor) newGuard(method string) stallGuard {
+	return stallGuard{monitor: m, method: method, left: maxStall}
 }
 
 // guardedStream is a stream with a stallGuard.
@@ -58,11 +78,11 @@ type guardedStream struct {
 	stallGuard
 }
 
-func (s *Server) guardStream(method string, stream grpc.ServerStream) grpc.ServerStream {
+func (m *stallMonitor) guardStream(method string, stream grpc.ServerStream) grpc.ServerStream {
 	if !pinningMethods[method] {
 		return stream
 	}
-	return &guardedStream{stream, s.stallGuard(method)}
+	return &guardedStream{stream, m.newGuard(method)}
 }
 
 // SendMsg implements grpc.ServerStream. NB: after an error, another goroutine may still read m.
@@ -82,17 +102,17 @@ func (s *guardedStream) RecvMsg(m any) error {
 // wait runs fn, which blocks until the client reads or sends. It returns an error if fn takes too long.
 func (p *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
-	start := p.server.clock.Now()
-	timer := p.server.clock.NewTimer(p.left)
+	start := p.monitor.clock.Now()
+	timer := p.monitor.clock.NewTimer(p.left)
 	defer timer.Stop()
 	// After a timeout, this goroutine stays blocked in fn. gRPC unblocks it when the handler returns.
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:
-		p.left = nextStallBudget(p.left, p.server.clock.Since(start))
+		p.left = nextStallBudget(p.left, p.monitor.clock.Since(start))
 		return err
 	case <-timer.C():
-		p.server.countStall(p.method)
+		p.monitor.count(p.method)
 		return errStalled
 	case <-p.stopping:
 		return rpctypes.ErrGRPCStopped
@@ -127,12 +147,4 @@ func isReadOnlyAnswer(answer any) bool {
 		return true
 	}
 	return false
-}
-
-func (s *Server) countStall(method string) {
-	s.metrics.stalledStreams.Inc()
-	if skipped, ok := s.stalledCalls.Allow(s.clock.Now()); ok {
-		s.log.Warn("ended a call because its client stopped reading or sending",
-			slog.String("method", method), slog.Int("suppressed", skipped))
-	}
 }

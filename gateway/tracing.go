@@ -182,9 +182,9 @@ func (c *tracedCall) first(steps []tracing.Step) (at time.Time, ok bool) {
 // traced reports whether a streaming method may be traced.
 func traced(method string) bool { return method == pb.KV_RangeStream_FullMethodName }
 
-// trace returns the record of a call's steps, or nil if the call is not traced.
-func (s *Server) trace(ctx context.Context) *tracing.Request {
-	if s.tracer == nil {
+// recordOf returns the record of a call's steps, or nil if the call is not traced. t may be nil.
+func (t *tracer) recordOf(ctx context.Context) *tracing.Request {
+	if t == nil {
 		return nil
 	}
 	return tracing.From(ctx)

@@ -10,7 +10,7 @@ import (
 // write (write.go).
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if !isReadOnly(r) {
-		return typed[*pb.TxnResponse](s.write(ctx, r))
+		return typed[*pb.TxnResponse](s.writer.write(ctx, r))
 	}
 	if err := checkTxn(r, s.cfg.MaxTxnOps); err != nil {
 		return nil, err

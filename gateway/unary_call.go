@@ -35,7 +35,7 @@ func (s *Server) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 	if err := s.checkAvailable(req); err != nil {
 		return nil, err
 	}
-	return s.admit(c.ctx, info.FullMethod, req, handler)
+	return s.admitter.admit(c.ctx, info.FullMethod, req, handler)
 }
 
 // begin counts the call and starts its trace.

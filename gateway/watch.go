@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/sync/semaphore"
@@ -40,10 +39,16 @@ const (
 // watchServer serves etcd's Watch service (see [9] in doc.go). gateway/watchcache decides which events a watch gets,
 // and when. watchServer turns these events into responses.
 type watchServer struct {
-	*Server
+	*serviceBase
 	pb.UnsafeWatchServer
-	interval                  time.Duration
-	receiveFailed, sendFailed prometheus.Counter
+	resourceWatches *resourceWatches
+	refusals        *refusalLog
+	stalls          *stallMonitor
+	codec           *codec
+	metrics         *serverMetrics
+
+	// interval is the time between periodic progress notifications.
+	interval time.Duration
 	// largeResponse is a semaphore of size one. A stream must hold it to assemble a large response in memory without
 	// measuring the response first (see watch_large.go).
 	largeResponse chan struct{}
@@ -56,34 +61,16 @@ type watchServer struct {
 	streams map[*watchStream]struct{}
 }
 
-func newWatchServer(s *Server) pb.WatchServer {
-	if s.cfg.Hub == nil {
-		return pb.UnimplementedWatchServer{}
-	}
-	ws := &watchServer{
-		Server: s, interval: s.cfg.WatchProgressInterval, streams: map[*watchStream]struct{}{},
-		largeResponse: make(chan struct{}, 1), measuredBytes: semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes)),
-	}
-	if ws.interval < minProgressInterval {
+// init sets up the server's own state. Its dependencies must already be set.
+func (s *watchServer) init() {
+	s.streams = map[*watchStream]struct{}{}
+	s.largeResponse = make(chan struct{}, 1)
+	s.measuredBytes = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
+	if s.interval = s.cfg.WatchProgressInterval; s.interval < minProgressInterval {
 		s.log.Warn("the progress notification interval is too short; using the minimum",
-			slog.Duration("interval", ws.interval), slog.Duration("minimum", minProgressInterval))
-		ws.interval = minProgressInterval
+			slog.Duration("interval", s.interval), slog.Duration("minimum", minProgressInterval))
+		s.interval = minProgressInterval
 	}
-	// LeaseKeepAlive shares this counter, so it may be registered already.
-	failures := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: "etcd", Subsystem: "network", Name: "server_stream_failures_total",
-		Help: "The total number of stream failures from the local server.",
-	}, []string{"Type", "API"})
-	if err := s.cfg.Registerer.Register(failures); err != nil {
-		var registered prometheus.AlreadyRegisteredError
-		if errors.As(err, &registered) {
-			failures, _ = registered.ExistingCollector.(*prometheus.CounterVec)
-		}
-	}
-	ws.receiveFailed = failures.WithLabelValues("receive", "watch")
-	ws.sendFailed = failures.WithLabelValues("send", "watch")
-	s.background.Go(ws.wakeOnStop)
-	return ws
 }
 
 // wakeOnStop wakes every stream when the server or the hub stops. This saves each stream from selecting on the two stop

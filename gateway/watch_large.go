@@ -58,7 +58,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 	case compacted != 0:
 		return ws.cancelCompacted(w, compacted)
 	case errors.Is(err, errLargeResponse):
-		ws.server.logRefusal("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
+		ws.server.refusals.add("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
 		ws.end(w)
 		// etcd's client reports a cancellation to its caller only if CompactRevision is set.
@@ -101,7 +101,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 }
 
 func (ws *watchStream) stallGuard() stallGuard {
-	p := ws.server.stallGuard(pb.Watch_Watch_FullMethodName)
+	p := ws.server.stalls.newGuard(pb.Watch_Watch_FullMethodName)
 	p.stopping = ws.server.stopping
 	return p
 }
@@ -110,7 +110,7 @@ func (ws *watchStream) stallGuard() stallGuard {
 // the server is stopping.
 func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
-		if ws.server.lifetime.Err() != nil {
+		if ws.server.isStopping() {
 			return rpctypes.ErrGRPCStopped
 		}
 		for _, e := range events {
@@ -249,7 +249,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 			began = now
 			timer.Reset(allowance)
 		case <-timer.C():
-			ws.server.countStall(pb.Watch_Watch_FullMethodName)
+			ws.server.stalls.count(pb.Watch_Watch_FullMethodName)
 			return errStalled
 		case <-ws.server.stopping:
 			return rpctypes.ErrGRPCStopped

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such as
@@ -23,6 +25,8 @@ import (
 
 // resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
+	// prefix is Config.Prefix.
+	prefix route.Prefix
 	// mu guards byRoot. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	byRoot map[string]map[*watch]*watchStream
@@ -42,27 +46,30 @@ type watchProgress struct {
 }
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
-func (s *Server) isRootKey(key []byte) bool {
-	if s.cfg.Prefix == "" {
+func (all *resourceWatches) isRootKey(key []byte) bool {
+	if all.prefix == "" {
 		return false
 	}
-	path, isObject := s.cfg.Prefix.ResourceOf(key)
+	path, isObject := all.prefix.ResourceOf(key)
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
 // maybeWantProgress asks a resource's watches to report progress, if r is a linearizable read of the resource's root
 // key, such as /registry/pods. revision is the revision at which r was answered.
-func (s *Server) maybeWantProgress(r *pb.RangeRequest, revision int64) {
-	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.isRootKey(r.Key) {
+func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
+	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.resourceWatches.isRootKey(r.Key) {
 		s.store.RequestProgress(r.Key, revision)
-		s.ProgressWanted(r.Key, revision)
+		s.resourceWatches.wantProgress(r.Key, revision)
 	}
 }
 
 // ProgressWanted asks this member's watches on a resource to send a progress notification once they reach revision.
 // root is the resource's path without the trailing slash, such as /registry/pods. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
-	all := &s.resourceWatches
+	s.kv.resourceWatches.wantProgress(root, revision)
+}
+
+func (all *resourceWatches) wantProgress(root []byte, revision int64) {
 	all.mu.RLock()
 	defer all.mu.RUnlock()
 	for w, ws := range all.byRoot[string(root)] {
@@ -88,13 +95,13 @@ func (p *watchProgress) raiseWantedRev(revision int64) bool {
 
 // maybeAddResourceWatch adds a new watch to resourceWatches, if it covers exactly one resource.
 func (ws *watchStream) maybeAddResourceWatch(w *watch, r *pb.WatchCreateRequest) {
+	all := ws.server.resourceWatches
 	root, isPath := bytes.CutSuffix(r.Key, []byte("/"))
-	if !isPath || !ws.server.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
+	if !isPath || !all.isRootKey(root) || string(r.RangeEnd) != string(root)+"0" {
 		return
 	}
 	w.progress.root = string(root)
 	w.progress.reportedRev.Store(max(r.StartRevision-1, 0))
-	all := &ws.server.resourceWatches
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if all.byRoot == nil {

@@ -93,9 +93,9 @@ func TestReadPushesProgress(t *testing.T) {
 
 	// Ended watches are removed from resourceWatches.
 	enlisted := func() int {
-		w.server.resourceWatches.mu.RLock()
-		defer w.server.resourceWatches.mu.RUnlock()
-		return len(w.server.resourceWatches.byRoot)
+		w.server.kv.resourceWatches.mu.RLock()
+		defer w.server.kv.resourceWatches.mu.RUnlock()
+		return len(w.server.kv.resourceWatches.byRoot)
 	}
 	w.cancel(0)
 	w.expect("#0@8 canceled")

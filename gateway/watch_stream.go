@@ -104,7 +104,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 		ws.underlying = nil // The client has no more requests, but still receives events.
 		return nil, nil
 	case err != nil:
-		ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
+		ws.server.streamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
 	}
 	return nil, err
 }
@@ -124,7 +124,7 @@ func (ws *watchStream) receive() {
 			return // The client has no more requests, but still receives events.
 		}
 		if err != nil {
-			ws.server.streamFailed(ctx, err, ws.server.receiveFailed)
+			ws.server.streamFailed(ctx, err, ws.server.metrics.watchFailures.receive)
 			ws.recvErr <- err
 			return
 		}
@@ -295,7 +295,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	}
 	watcher, revision, err := ws.events.Add(options)
 	if err != nil {
-		ws.server.logRefusal("too many watches", slog.Any("error", err))
+		ws.server.refusals.add("too many watches", slog.Any("error", err))
 		return ws.refuse(rpctypes.ErrorDesc(rpctypes.ErrGRPCRequestTooManyRequests))
 	}
 	w.watcher = watcher
@@ -461,7 +461,7 @@ func (ws *watchStream) send(r *pb.WatchResponse) error { return ws.sendMsg(r) }
 func (ws *watchStream) sendMsg(m any) error {
 	err := ws.rpc.SendMsg(m)
 	if err != nil {
-		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.sendFailed)
+		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
@@ -19,24 +20,30 @@ import (
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
 //
-// Most writes take these steps without a goroutine of their own (asyncCall). Server.write runs the same
+// Most writes take these steps without a goroutine of their own (asyncCall). writer.write runs the same
 // steps synchronously, and blocks where necessary.
 
+// writer runs the writes of the KV and Lease services.
+type writer struct {
+	*serviceBase
+	quota *quota
+}
+
 // write runs a write and waits for its response.
-func (s *Server) write(ctx context.Context, req any) (any, error) {
-	op, by, err := s.prepareWrite(ctx, req, s.users.Identify)
+func (w *writer) write(ctx context.Context, req any) (any, error) {
+	op, by, err := w.prepareWrite(ctx, req, w.users.Identify)
 	if err != nil {
 		return nil, err
 	}
-	res, err := s.doAs(ctx, by, op, func(by Caller) error { return s.users.CheckRequest(ctx, by, req) })
+	res, err := w.doAs(ctx, by, op, func(by Caller) error { return w.users.CheckRequest(ctx, by, req) })
 	if err != nil {
 		return nil, err
 	}
-	return s.writeResponse(op, &res, new(reusedAnswers)), nil
+	return w.writeResponse(op, &res, new(reusedAnswers)), nil
 }
 
 // prepareWrite checks and translates a write. It does not block, except inside the identify callback.
-func (s *Server) prepareWrite(
+func (w *writer) prepareWrite(
 	ctx context.Context, req any, identify func(context.Context) (Caller, error),
 ) (op evaluate.Op, by Caller, err error) {
 	// Report errors in the same order as etcd: first a malformed request, then a bad token, then an oversized request.
@@ -44,15 +51,15 @@ func (s *Server) prepareWrite(
 	switch r := req.(type) {
 	case *pb.PutRequest:
 		if err = checkPut(r); err == nil {
-			op, tooLarge = new(toPut(r)), checkPutSize(r, s.cfg.MaxRequestBytes)
+			op, tooLarge = new(toPut(r)), checkPutSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.DeleteRangeRequest:
 		if err = checkDelete(r); err == nil {
-			op, tooLarge = new(toDelete(r)), checkSize(r, s.cfg.MaxRequestBytes)
+			op, tooLarge = new(toDelete(r)), checkSize(r, w.cfg.MaxRequestBytes)
 		}
 	case *pb.TxnRequest:
-		if err = checkTxn(r, s.cfg.MaxTxnOps); err == nil {
-			op, tooLarge = &toTxn(r).txn, checkTxnSize(r, s.cfg.MaxRequestBytes)
+		if err = checkTxn(r, w.cfg.MaxTxnOps); err == nil {
+			op, tooLarge = &toTxn(r).txn, checkTxnSize(r, w.cfg.MaxRequestBytes)
 		}
 	default:
 		panic("gateway: the request is not a write")
@@ -68,40 +75,49 @@ func (s *Server) prepareWrite(
 
 // writeResponse builds the response to a write. The response is valid only until the next call with the same
 // reusedAnswers.
-func (s *Server) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
+func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reusedAnswers) any {
 	switch op := op.(type) {
 	case *evaluate.Txn:
 		a := resetOrNew(&reuse.txn)
-		s.headers.fill(&a.header, res.Revision)
+		w.headers.fill(&a.header, res.Revision)
 		return a.fill(op, res)
 	case *evaluate.DeleteRange:
 		a := new(deleteAnswer)
-		s.headers.fill(&a.header, res.Revision)
+		w.headers.fill(&a.header, res.Revision)
 		return a.fill(res)
 	default:
 		a := resetOrNew(&reuse.put)
-		s.headers.fill(&a.header, res.Revision)
+		w.headers.fill(&a.header, res.Revision)
 		return a.fill(res)
 	}
 }
 
+// doAs runs a write on behalf of a caller, if the given rule permits it.
+func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
+	err = w.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
+		res, err = w.do(ctx, op, checked)
+		return err
+	})
+	return res, toGRPC(err)
+}
+
 // do checks the quotas, and passes a write to the store. It applies RequestTimeout, except to range deletes. It does
 // not translate the store's errors.
-func (s *Server) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
-	if err := s.quota.check(ctx, op); err != nil {
+func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
+	if err := w.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err
 	}
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
 	// A range delete has no timeout here: it may run as long as the store makes progress (storage/member).
-	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(s.clock.Now()) > s.cfg.RequestTimeout) {
+	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.clock.Now()) > w.cfg.RequestTimeout) {
 		var cancel context.CancelFunc
-		bounded, cancel = context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
 		defer cancel()
 	}
-	res, err = s.store.Do(bounded, op, checked)
+	res, err = w.store.Do(bounded, op, checked)
 	if errors.Is(err, evaluate.ErrMirroring) {
-		return res, s.errMigrating()
+		return res, migratingError(w.store)
 	}
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		// RequestTimeout has expired, but the client's deadline has not.

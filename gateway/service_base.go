@@ -1,0 +1,52 @@
+package gateway
+
+import (
+	"context"
+	"log/slog"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// serviceBase holds the dependencies that most services need. Its fields do not change after [New].
+type serviceBase struct {
+	cfg     Config
+	store   Store
+	users   *users.Authority
+	alarms  *alarms
+	headers headers
+	log     *slog.Logger
+	clock   clock.Clock
+	// stopping is closed when the server begins to stop. Long-lived calls, such as watches, must then end.
+	stopping <-chan struct{}
+}
+
+// isStopping reports whether the server has begun to stop.
+func (s *serviceBase) isStopping() bool {
+	select {
+	case <-s.stopping:
+		return true
+	default:
+		return false
+	}
+}
+
+// isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
+func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
+
+// header returns a new header for an answer at revision. A revision of 0 means the store's current revision.
+func (s *serviceBase) header(revision int64) *pb.ResponseHeader {
+	return s.headers.fill(new(pb.ResponseHeader), revision)
+}
+
+// streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
+func (s *serviceBase) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
+	if ctx.Err() != nil {
+		s.log.Debug("a client disconnected from its stream", slog.Any("error", err))
+		return
+	}
+	s.log.Warn("a stream failed", slog.Any("error", err))
+	failures.Inc()
+}

@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
+	"github.com/pebbledash/pebbledash/gateway/electionpb"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/lockpb"
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/gateway/searchpb"
+)
+
+// registerServices builds the services, and registers them with both gRPC servers.
+func (s *Server) registerServices() {
+	base := s.serviceBase
+	quota := newQuota(&s.cfg, s.store, s.alarms)
+	refusals := &refusalLog{log: s.log, clock: s.clock}
+	resourceWatches := &resourceWatches{prefix: s.cfg.Prefix}
+	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
+	s.writer = &writer{serviceBase: base, quota: quota}
+	s.admitter = &admitter{
+		limiter: s.cfg.Admission, store: s.store, tracer: s.tracer, refusals: refusals, buffers: &s.codec.buffers,
+		longLists: &longListSender{serviceBase: base, codec: s.codec, stalls: s.stalls},
+	}
+
+	s.kv = &kvServer{
+		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.buffers,
+	}
+	s.history = &historyServer{serviceBase: base, running: make(chan struct{}, maxHistoryReads)}
+	s.search = &searchServer{serviceBase: base}
+	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
+	maintenance := &maintenanceServer{serviceBase: base, stalls: s.stalls}
+	migration := newMigrationServer(base, quota)
+	var watch pb.WatchServer = pb.UnimplementedWatchServer{}
+	if s.cfg.Hub != nil {
+		ws := &watchServer{
+			serviceBase: base, resourceWatches: resourceWatches, refusals: refusals, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
+		}
+		ws.init()
+		s.background.Go(ws.wakeOnStop)
+		watch = ws
+	}
+
+	for _, g := range [...]grpcServer{s.grpc, s.inner} {
+		pb.RegisterKVServer(g, s.kv)
+		pb.RegisterWatchServer(g, watch)
+		pb.RegisterLeaseServer(g, lease)
+		pb.RegisterClusterServer(g, &clusterServer{serviceBase: base})
+		pb.RegisterMaintenanceServer(g, maintenance)
+		pb.RegisterAuthServer(g, &authServer{serviceBase: base})
+		lockpb.RegisterLockServer(g, &lockServer{clients: clients})
+		electionpb.RegisterElectionServer(g, &electionServer{clients: clients})
+		migrationpb.RegisterMigrationServer(g, migration)
+		backuppb.RegisterBackupServer(g, &backupServer{serviceBase: base, stalls: s.stalls})
+		historypb.RegisterHistoryServer(g, s.history)
+		searchpb.RegisterSearchServer(g, s.search)
+		// As in etcd, the health service knows only the empty service name, which stands for the whole
+		// server.
+		healthpb.RegisterHealthServer(g, s.health)
+	}
+}
