@@ -92,3 +92,35 @@ func TestBacklogIsNotInStep(t *testing.T) {
 	require.NoError(t, m.mirrorWatched(t.Context()))
 	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, Source: 3}, reports[0])
 }
+
+// slowStream is a fake Mirror stream. It calls wait before it acknowledges revision 2.
+type slowStream struct {
+	countingStream
+	wait func()
+}
+
+func (s *slowStream) Recv() (*migrationpb.MirrorResponse, error) {
+	s.wait()
+	return &migrationpb.MirrorResponse{Revision: 2}, nil
+}
+
+// A destination is not in step if the source has advanced during a slow batch. After a quick batch, it is.
+func TestSlowBatchIsNotInStep(t *testing.T) {
+	t.Parallel()
+	for delay, want := range map[time.Duration]Phase{pollInterval: InStep, time.Minute: CatchUp} {
+		now := clock.NewManual(time.Unix(1, 0))
+		spool, err := newSpool(t.TempDir())
+		require.NoError(t, err)
+		t.Cleanup(spool.close)
+		m := &mirror{cfg: Config{Clock: now}, source: &migrationpb.Source{}, spool: spool, head: 2}
+		m.batch = &batch{m: m, lastAdded: 1, lastAcked: 1, stream: &slowStream{wait: func() {
+			require.NoError(t, spool.put(&pb.WatchResponse{Header: &pb.ResponseHeader{Revision: 3}}, now.Now()))
+			now.Advance(delay)
+		}}}
+		m.batch.begin()
+		require.NoError(t, m.batch.startRevision(t.Context(), 2))
+		require.NoError(t, m.mirrorWatched(t.Context()))
+		require.EqualValues(t, 2, m.batch.lastAcked)
+		require.Equal(t, want, m.phase())
+	}
+}

@@ -57,8 +57,8 @@ func (t token) GetRequestMetadata(context.Context, ...string) (map[string]string
 // RequireTransportSecurity implements credentials.PerRPCCredentials. Like etcd, it allows tokens without TLS.
 func (t token) RequireTransportSecurity() bool { return false }
 
-// connect connects to a member and logs in. Successive attempts rotate through the URLs.
-func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
+// connect connects to a member and logs in. Successive attempts rotate through the URLs. Only tests pass options.
+func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialOption) (*cluster, error) {
 	if len(e.URLs) == 0 {
 		return nil, errors.New("no endpoint specified")
 	}
@@ -70,13 +70,13 @@ func connect(ctx context.Context, e Endpoint, attempt int) (*cluster, error) {
 	if u.Scheme == "https" {
 		transport = credentials.NewTLS(e.TLS)
 	}
-	options := []grpc.DialOption{
+	options = append(options,
 		grpc.WithTransportCredentials(transport),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
 		grpc.WithUnaryInterceptor(retryOnTimeout),
 		// Send keepalives, because a host that loses power does not close its connections.
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
-	}
+	)
 	if attempt < len(e.URLs)-1 {
 		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}))
 	}

@@ -52,6 +52,27 @@ func TestHungMember(t *testing.T) {
 	})
 }
 
+// A host that does not answer delays a migration only briefly, unless it is the last one to try.
+func TestConnectLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		hang := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		e := Endpoint{URLs: []string{"http://127.0.0.1:1", "http://127.0.0.1:2"}}
+		const grpcDefault = 20 * time.Second
+		for attempt, limit := range []time.Duration{connectLimit, grpcDefault, grpcDefault} {
+			began := clock.Real{}.Now()
+			c, err := connect(t.Context(), e, attempt, hang)
+			require.NoError(t, err)
+			_, err = c.head(t.Context())
+			c.close()
+			require.True(t, isTransient(err), "%v", err)
+			require.Equal(t, limit, time.Since(began))
+		}
+	})
+}
+
 type runningMigration struct {
 	migrationpb.UnimplementedMigrationServer
 }
