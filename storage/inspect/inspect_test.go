@@ -225,6 +225,47 @@ func TestUnfinished(t *testing.T) {
 	require.False(t, groups[1].Unfinished)
 }
 
+// A migration skips versions that its source has compacted, and logs the compaction in core. A follower may stop after
+// another group has applied its part of that change, and before core has. The missing versions are not damage then.
+func TestGapAheadOfCore(t *testing.T) {
+	fs := filledFS(t, 0)
+	openState := func(fs engine.FS) *engine.DB {
+		db, err := engine.Open(engine.Config{
+			Dir: "data/state", FS: fs, CacheBytes: 1 << 20,
+			Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { t.Error(err) },
+		})
+		require.NoError(t, err)
+		return db
+	}
+	before := openState(fs.CrashClone(engine.CrashCloneCfg{}))
+	m := openMember(t, fs, "data")
+	_, err := m.WriteRecords(t.Context(), member.MirrorTable, 0,
+		[]mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	require.NoError(t, err)
+	// The request omits the compaction, so that the older version is not scrubbed.
+	_, err = m.Do(t.Context(), &evaluate.Mirror{After: 9, Revisions: []evaluate.MirrorRevision{
+		{Revision: 11, Changes: []evaluate.MirrorChange{{Key: []byte("/registry/pods/p"), Create: 2, Version: 5}}},
+		{Revision: 12},
+	}}, member.TableVersion{})
+	require.NoError(t, errors.Join(err, m.Close()))
+	damage, _ := verify(t, look(t, fs.CrashClone(engine.CrashCloneCfg{}), "data"))
+	require.Len(t, damage, 1, "core has applied the change, and no compaction explains the gap")
+
+	// Reset core's state to the time before the change.
+	db, lower, upper := openState(fs), engine.AppendPrefix([]byte{0, core}), engine.AppendPrefix([]byte{0, core + 1})
+	require.NoError(t, db.DeleteRange(lower, upper, engine.NoSync))
+	it, err := before.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	require.NoError(t, err)
+	for ok := it.First(); ok; ok = it.Next() {
+		require.NoError(t, db.Set(it.Key(), get(t, before, it.Key()), engine.NoSync))
+	}
+	require.NoError(t, errors.Join(it.Close(), before.Close(), db.Flush(), db.Close()))
+	damage, groups := verify(t, look(t, fs, "data"))
+	require.Greater(t, groups[pods-1].Applied.Completed, groups[0].Applied.Index)
+	require.Empty(t, damage)
+	require.True(t, groups[pods-1].Unfinished)
+}
+
 // Entries that a crash left unapplied are reported.
 func TestUnapplied(t *testing.T) {
 	fs := engine.NewCrashableMem()

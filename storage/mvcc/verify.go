@@ -40,6 +40,10 @@ type verifier struct {
 	steps    int
 	// compacted is the revision of the core group's last compaction.
 	compacted int64
+	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
+	isAheadOfCore bool
+	// isUndecided is set if versions are missing, and a compaction that core has not applied yet may explain that.
+	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
 	// attachFound counts the keys that have a lease and were found in the lease index (the 'a' rows).
@@ -58,13 +62,13 @@ type version struct {
 	tombstone bool
 }
 
-// ErrUnfinished means that the member stopped while it was applying a large change. It finishes the change at
-// its next start.
-var ErrUnfinished = errors.New("mvcc: the member stopped while applying a large change; " +
+// ErrUnfinished means that the member stopped while it was applying a change in several steps. It finishes the change
+// after its next start.
+var ErrUnfinished = errors.New("mvcc: the member stopped while applying a change; " +
 	"start the member so that it finishes the change, then stop the member and try again")
 
 // Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
-// returns an error only if something cannot be read.
+// returns an error only if something cannot be read, or ErrUnfinished if the rows cannot be judged yet.
 //
 // ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses
 // little memory.
@@ -75,6 +79,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
 	if core, err := Open(s.db, CoreGroup); err == nil { // Ignore damage in core: verifying core's store reports it.
 		v.compacted = core.DecidedCompaction()
+		v.isAheadOfCore = s.applied.Completed > core.applied.Index
 	}
 	revs, attached := int64(0), int64(0)
 	for _, step := range []func() error{
@@ -104,6 +109,9 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 	}
 	if have := s.Bytes(); have != v.rows.Bytes {
 		v.damage("the stored versions total %d bytes, but the group's size counter says %d", v.rows.Bytes, have)
+	}
+	if v.isUndecided {
+		return v.rows, ErrUnfinished
 	}
 	return v.rows, nil
 }
@@ -215,6 +223,11 @@ func (v *verifier) checkPredecessor(older version) {
 		return // a bad record, which was already reported
 	}
 	at := func(what string) {
+		if v.isAheadOfCore {
+			// A migration that skips versions compacts them in the same change, but only core records the compaction.
+			v.isUndecided = true
+			return
+		}
 		v.damage("key %q at revision %d %s (the previous version is at revision %d)", v.key, newer.rev.Main, what, older.rev.Main)
 	}
 	switch {
