@@ -2,11 +2,15 @@ package migrate
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
@@ -24,7 +28,19 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
+	// spreadRevisions is how far beyond a revision that is too large the user should compact the source. The resulting
+	// [gap] then has enough revisions to spread the deletions over.
+	spreadRevisions = 100
 )
+
+// errTooLarge means that a revision does not fit into one batch. It cannot be split, because a revision is atomic.
+var errTooLarge = errors.New("too large to migrate")
+
+// sentBatch describes a batch in flight.
+type sentBatch struct {
+	firstArrival time.Time
+	lastRevision int64
+}
 
 // batch collects revisions and sends them to the destination.
 type batch struct {
@@ -45,8 +61,8 @@ type batch struct {
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
-	// sentArrivals holds the firstArrival of each batch in flight.
-	sentArrivals []time.Time
+	// sent holds the batches in flight, oldest first.
+	sent []sentBatch
 	// sentLeases holds the leases that were sent to the destination.
 	sentLeases map[int64]bool
 	// ttls holds the TTLs that are known without asking the source.
@@ -175,13 +191,13 @@ func (b *batch) flush(context.Context) error {
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
+	b.sent = append(b.sent, sentBatch{firstArrival: b.firstArrival, lastRevision: b.lastAdded})
 	for _, r := range split(b.next) {
 		if err := b.stream.Send(r); err != nil {
 			return b.receive(err)
 		}
 	}
 	b.unacked++
-	b.sentArrivals = append(b.sentArrivals, b.firstArrival)
 	b.begin()
 	if b.unacked < maxUnacked {
 		return nil
@@ -206,15 +222,23 @@ func (b *batch) drain(ctx context.Context) error {
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
+		// The text of this refusal differs between releases, but it always mentions the batch.
+		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
+			// A large revision fills its batch, so it is the last one in it.
+			revision := b.sent[0].lastRevision
+			return fmt.Errorf("revision %d of the source is %w; if it deletes many keys, compact the source at "+
+				"revision %d or later (etcdctl compact --physical), then run this command again (destination: %w)",
+				revision, errTooLarge, revision+spreadRevisions, err)
+		}
 		if err != nil {
 			return err
 		}
 		b.unacked--
 		b.lastAcked = max(b.lastAcked, r.Revision)
-		if came := b.sentArrivals[0]; !came.IsZero() {
+		if came := b.sent[0].firstArrival; !came.IsZero() {
 			b.m.lag = b.m.cfg.Clock.Since(came)
 		}
-		b.sentArrivals = b.sentArrivals[1:]
+		b.sent = b.sent[1:]
 		if sendErr == nil {
 			return nil
 		}

@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"context"
+	"io"
 	"testing"
 	"time"
 
@@ -9,6 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
@@ -122,5 +125,46 @@ func TestSlowBatchIsNotInStep(t *testing.T) {
 		require.NoError(t, m.mirrorWatched(t.Context()))
 		require.EqualValues(t, 2, m.batch.lastAcked)
 		require.Equal(t, want, m.phase())
+	}
+}
+
+// refusingStream is a fake Mirror stream. It acknowledges revision 2, and then fails with err. If isClosed is set, Send
+// fails too.
+type refusingStream struct {
+	grpc.ClientStream
+	err               error
+	isClosed, isAcked bool
+}
+
+func (s *refusingStream) Send(*migrationpb.MirrorRequest) error {
+	if s.isClosed {
+		return io.EOF
+	}
+	return nil
+}
+
+func (s *refusingStream) Recv() (*migrationpb.MirrorResponse, error) {
+	if s.isAcked {
+		return nil, s.err
+	}
+	s.isAcked = true
+	return &migrationpb.MirrorResponse{Revision: 2}, nil
+}
+
+// The error for a batch that is too large names the revision and the remedy, and ends the migration.
+func TestTooLargeRevision(t *testing.T) {
+	t.Parallel()
+	for _, isClosed := range []bool{false, true} {
+		stream := &refusingStream{err: status.Error(codes.ResourceExhausted, "its batch exceeds 33554432 bytes")}
+		b := &batch{m: &mirror{source: &migrationpb.Source{}}, stream: stream}
+		b.begin()
+		require.NoError(t, b.startRevision(t.Context(), 2))
+		require.NoError(t, b.flush(t.Context()))
+		stream.isClosed = isClosed
+		require.NoError(t, b.startRevision(t.Context(), 3))
+		err := b.drain(t.Context())
+		require.ErrorContains(t, err, "revision 3 of the source is too large")
+		require.ErrorContains(t, err, "compact the source at revision 103 or later")
+		require.False(t, isTransient(err))
 	}
 }

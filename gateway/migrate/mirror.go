@@ -260,6 +260,10 @@ func (m *mirror) begin(ctx context.Context) error {
 	} else {
 		err = m.copyNewSnapshot(ctx)
 	}
+	if errors.Is(err, errTooLarge) {
+		// The next run must not reuse the snapshot, which keeps the large revision even if the source compacts it.
+		return errors.Join(err, removeSnapshot(m.snapshotPath()))
+	}
 	if err != nil {
 		return err
 	}
