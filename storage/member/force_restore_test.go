@@ -284,13 +284,16 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 }
 
 // A group can have the fence of an epoch that this member's replica of core has never heard of. The forced member must
-// begin a higher epoch, or the group would drop its entries.
+// begin a higher epoch, or the group would drop its entries. That also holds if the member has no others to remove.
 func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
-	for _, where := range []string{"in the state", "in the log"} {
-		t.Run(where, func(t *testing.T) {
+	for name, tc := range map[string]struct {
+		members int
+		inLog   bool
+	}{"in the state": {3, false}, "in the log": {3, true}, "of a sole member": {1, false}} {
+		t.Run(name, func(t *testing.T) {
 			force := false
-			c := newCluster(t, 3, func(cfg *member.Config) { cfg.ForceNewCluster = force })
-			n, oldState := c.nodes[2], engine.NewMem()
+			c := newCluster(t, tc.members, func(cfg *member.Config) { cfg.ForceNewCluster = force })
+			n, oldState := c.nodes[tc.members-1], engine.NewMem()
 			n.close()
 			_, err := vfs.Clone(n.fs, oldState, "data/state", "state")
 			require.NoError(t, err)
@@ -303,7 +306,7 @@ func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 			for _, n := range c.nodes {
 				n.close()
 			}
-			if where == "in the log" {
+			if tc.inLog {
 				require.NoError(t, n.fs.RemoveAll("data/state"))
 				_, err = vfs.Clone(oldState, n.fs, "state", "data/state")
 				require.NoError(t, err)
@@ -312,6 +315,7 @@ func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 			force = true
 			c.open(n)
 			n.put("/registry/pods/p", "v")
+			require.Greater(t, n.Term(), uint64(epoch))
 			require.Greater(t, n.EpochOfLastGroup(), uint64(epoch))
 		})
 	}
