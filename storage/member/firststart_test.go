@@ -1,10 +1,13 @@
 package member_test
 
 import (
+	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -63,6 +66,16 @@ func TestRestoredTwice(t *testing.T) {
 	}
 	late.close()
 	restore(late)
+
+	// A cancelled start has not asked the other members, so the next start must ask them.
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	cfg := late.config()
+	cfg.PeerListeners = nil
+	cfg.Clock = clock.NewManual(time.Now()) // Open must not time out before it has unlocked the directory.
+	_, err := member.Open(cancelled, cfg)
+	require.ErrorIs(t, err, context.Canceled)
+
 	late.refused("was restored again")
 	late.refused("was restored again")
 }
