@@ -42,7 +42,7 @@ func (m fakeMember) Create(stream backuppb.Backup_CreateServer) error {
 
 func (fakeMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_ChangesServer) error {
 	var set bytes.Buffer
-	head := backup.ChangesHead{Time: time.Now()}
+	head := backup.ChangesHead{Time: clock.Real{}.Now()}
 	head.After.Revision, head.To.Revision = r.After.Revision, r.After.Revision+1
 	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
 	if err == nil {
@@ -90,7 +90,7 @@ func TestUnconfirmedBackup(t *testing.T) {
 			Revision: 1, Mark: &backuppb.Mark{Revision: 1}, Routes: routes.String(), Files: 1,
 			Unconfirmed: unconfirmed,
 		}}.serve(t))
-		require.NoError(t, f.backUp(t.Context(), time.Now()))
+		require.NoError(t, f.backUp(t.Context(), clock.Real{}.Now()))
 		require.Equal(t, !unconfirmed, f.HasCaughtUp())
 	}
 }

@@ -3,7 +3,6 @@ package member_test
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -72,7 +71,7 @@ func TestRestoredTwice(t *testing.T) {
 	cancel()
 	cfg := late.config()
 	cfg.PeerListeners = nil
-	cfg.Clock = clock.NewManual(time.Now()) // Open must not time out before it has unlocked the directory.
+	cfg.Clock = clock.NewManual(clock.Real{}.Now()) // Open must not time out before it has unlocked the directory.
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)
 
