@@ -1,10 +1,8 @@
 package backupclient
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"log/slog"
-	"net"
 	"testing"
 	"time"
 
@@ -15,12 +13,13 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/ports"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// fakeMember serves a backup of one empty file, and change sets that advance by one revision.
+// fakeMember serves a backup of one empty file.
 type fakeMember struct {
 	backuppb.UnimplementedBackupServer
 	head *backuppb.Head
@@ -40,26 +39,10 @@ func (m fakeMember) Create(stream backuppb.Backup_CreateServer) error {
 	return err
 }
 
-func (fakeMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_ChangesServer) error {
-	var set bytes.Buffer
-	head := backup.ChangesHead{Time: clock.Real{}.Now()}
-	head.After.Revision, head.To.Revision = r.After.Revision, r.After.Revision+1
-	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
-	if err == nil {
-		err = w.Finish()
-	}
-	for _, msg := range []*backuppb.ChangesResponse{{Source: &backuppb.Head{}}, {Chunk: set.Bytes()}} {
-		if err == nil {
-			err = stream.Send(msg)
-		}
-	}
-	return err
-}
-
 // serve serves m until the test ends, and returns its endpoint.
 func (m fakeMember) serve(t *testing.T) string {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := ports.Listen()
 	require.NoError(t, err)
 	server := grpc.NewServer()
 	backuppb.RegisterBackupServer(server, m)
