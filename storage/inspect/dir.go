@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -16,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
+	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
 // cacheBytes is the size of each database's block cache.
@@ -219,6 +221,34 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	}
 	info.Term, info.Vote, info.Commit = hard.GetTerm(), hard.GetVote(), hard.GetCommit()
 	return nil
+}
+
+// Incomplete returns the names of the groups that lack their part of a multi-group change that another group has
+// applied. Their logs might not have that part either.
+//
+// NB: core stores only its last decision. Incomplete misses a group that lacks only its part of an earlier one.
+func (d *Dir) Incomplete() (names []string, err error) {
+	err = d.guard(func() error {
+		space, err := d.space()
+		if err != nil {
+			return err
+		}
+		decided, parts, err := sequencer.LastDecision(space.Store(mvcc.CoreGroup))
+		if err != nil {
+			return err
+		}
+		groups := d.routes.Groups()
+		for _, g := range groups {
+			switch completed := space.Store(g.ID).Applied().Completed; {
+			case completed < decided && slices.Contains(parts, g.ID):
+				names = append(names, g.Name)
+			case completed > decided && !slices.Contains(names, groups[0].Name): // Core lacks the decision.
+				names = append(names, groups[0].Name)
+			}
+		}
+		return nil
+	})
+	return names, err
 }
 
 // Members returns the members in core's state, and the IDs of the removed ones.

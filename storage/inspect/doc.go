@@ -12,7 +12,8 @@
 //     [Dir.History] also holds up to Config.HistoryBytes of values.
 //
 // The package shows the state as a starting member finds it, before it applies the log. After a
-// crash some log entries may be missing from the state ([Group.Unapplied]).
+// crash some log entries may be missing from the state ([Group.Unapplied]). Even after a clean stop,
+// only some groups may have a multi-group change ([Dir.Incomplete]).
 //
 // A Dir is not safe for concurrent use.
 package inspect

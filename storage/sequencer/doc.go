@@ -6,6 +6,7 @@
 // loop never blocks. storage/evaluate evaluates the requests, and storage/group writes the log.
 //
 // [FindAbandoned] stands apart: it examines the logs for --force-new-cluster, before any group runs.
+// [LastDecision] serves storage/inspect, which reads the state of a stopped member.
 //
 // # Invariants
 //

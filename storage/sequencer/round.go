@@ -375,6 +375,20 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
+// LastDecision returns the ID of the last decision in core's state, and the other groups that have a part in it. The ID
+// is 0 if there has been no decision.
+func LastDecision(core *mvcc.Store) (id uint64, groups []mvcc.GroupID, _ error) {
+	id, others, err := core.Decision()
+	if err != nil {
+		return 0, nil, err
+	}
+	effects, err := decodeEffects(others)
+	for _, e := range effects {
+		groups = append(groups, e.Group)
+	}
+	return id, groups, err
+}
+
 var errShortEffects = errors.New("cannot decode a change that spans several raft groups: the data is truncated")
 
 func decodeEffects(data []byte) ([]evaluate.GroupEffects, error) {

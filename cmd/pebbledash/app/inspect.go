@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -67,10 +68,19 @@ func newDataDirCommand(
 	return cmd
 }
 
-// noteUnapplied prints a note if the log may hold entries that have not been applied to the state.
+// noteUnapplied prints a note if the log may hold entries that have not been applied to the state. It also prints one
+// if the state has only part of a multi-group change.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
+	incomplete, stateErr := dir.Incomplete()
+	if len(incomplete) > 0 {
+		if _, err := fmt.Fprintf(w, "note: a change to several raft groups is only partly applied (missing in: %s); "+
+			"to complete it, start the member while its cluster has a quorum, and stop it again\n",
+			strings.Join(incomplete, ", ")); err != nil {
+			return err
+		}
+	}
 	groups, err := dir.Groups()
-	if err != nil {
+	if err = cmp.Or(err, stateErr); err != nil {
 		// Show the state even if the log is damaged.
 		_, err = fmt.Fprintf(w, "note: the newest writes may be missing (%v); run \"pebbledash verify\"\n", err)
 		return err

@@ -3,6 +3,7 @@ package app
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -157,6 +158,51 @@ func TestDumpWithDamagedLog(t *testing.T) {
 	require.Contains(t, stderr, "the newest writes may be missing")
 }
 
+// A member can stop when only some groups have received a multi-group change. No log then has an unapplied entry.
+func TestInspectPartialChange(t *testing.T) {
+	const core, pods, id = 1, 4, 1000
+	// The decision has a part for pods, with no effects.
+	decide := func(b *mvcc.Batch) { require.NoError(t, b.SetDecision(id, []byte{pods, 0})) }
+	complete := func(b *mvcc.Batch) { b.SetCompleted(id) }
+	for lagging, applied := range map[string]map[mvcc.GroupID]func(*mvcc.Batch){
+		"pods": {core: decide},
+		"core": {pods: complete},
+		"":     {core: decide, pods: complete},
+	} {
+		dir := inspected(t)
+		db := openState(t, dir)
+		for g, apply := range applied {
+			store, err := mvcc.Open(db, g)
+			require.NoError(t, err)
+			b := store.NewBatch()
+			apply(b)
+			_, err = b.Commit()
+			require.NoError(t, err)
+		}
+		require.NoError(t, errors.Join(db.Flush(), db.Close()))
+		for _, args := range [][]string{{"dump", dir}, {"history", dir, "bad"}, {"groups", dir}} {
+			code, _, stderr := runMain(t, nil, args...)
+			require.Zero(t, code, stderr)
+			if lagging == "" {
+				require.Empty(t, stderr)
+			} else {
+				require.Contains(t, stderr, "(missing in: "+lagging+")")
+			}
+		}
+	}
+}
+
+// openState opens the state database of a stopped member for writing.
+func openState(t *testing.T, dir string) *engine.DB {
+	t.Helper()
+	db, err := engine.Open(engine.Config{
+		Dir: filepath.Join(dir, "state"), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
+	})
+	require.NoError(t, err)
+	return db
+}
+
 // closedPipe is a pipe whose read end is closed.
 type closedPipe struct{}
 
@@ -172,11 +218,7 @@ func TestInspectBrokenPipe(t *testing.T) {
 		require.Empty(t, errs.String())
 	}
 	// Even with a closed pipe, the exit code must report a damaged data directory.
-	db, err := engine.Open(engine.Config{
-		Dir: filepath.Join(dir, "state"), CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
-		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
-	})
-	require.NoError(t, err)
+	db := openState(t, dir)
 	require.NoError(t, db.Set(engine.AppendPrefix([]byte{0, 9, 'm', 'x'}), nil, engine.NoSync))
 	require.NoError(t, db.Flush())
 	require.NoError(t, db.Close())
