@@ -21,8 +21,11 @@ const (
 	// headLimit is how long to wait for a member to begin sending a segment. After that, the next endpoint
 	// is tried.
 	headLimit = 10 * time.Second
-	// lastSegmentLimit is how long a stopping Follower may take to store its last segment.
+	// lastSegmentLimit is how long one attempt of a stopping Follower to store its last segment may take.
 	lastSegmentLimit = 5 * time.Second
+	// lastSegmentAttempts is the number of such attempts. A frozen member can use up two: one on the open connection,
+	// and one if its endpoint is the next to try.
+	lastSegmentAttempts = 3
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
 	// stepsPerCheck is the number of segmenter steps between two calls of checkLine, which checks that the segments
@@ -64,15 +67,29 @@ func (s *segmenter) run(ctx context.Context) {
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
-			last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
-			defer cancel()
-			if err := s.step(last); err != nil && last.Err() != nil {
-				s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
-			} else if err != nil {
-				s.cfg.Logger.Warn("could not store the last changes before shutdown", "error", err)
-			}
+			s.storeLast(ctx)
 			return
 		}
+	}
+}
+
+// storeLast stores the last segment before a shutdown, even if ctx has ended.
+func (s *segmenter) storeLast(ctx context.Context) {
+	var err error
+	var timedOut bool
+	for range lastSegmentAttempts {
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
+		err = s.step(last)
+		timedOut = last.Err() != nil
+		cancel()
+		if err == nil {
+			return
+		}
+	}
+	if timedOut {
+		s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
+	} else {
+		s.cfg.Logger.Warn("could not store the last changes before shutdown", "error", err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
 // If the last segment before a shutdown cannot be stored, the log must say so.
@@ -27,4 +29,21 @@ func TestLastSegmentFails(t *testing.T) {
 	stop()
 	(&segmenter{Follower: f}).run(stopped)
 	require.Contains(t, log.String(), "no certificate")
+}
+
+// The follower's member freezes just before a shutdown. Another member must provide the last segment.
+func TestLastSegmentWithFrozenMember(t *testing.T) {
+	healthy := fakeMember{}.serve(t)
+	synctest.Test(t, func(t *testing.T) {
+		f, line := followerOf(t, healthy), backup.LineName("")
+		f.next = &position{line, backup.Mark{Revision: 1}}
+		r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+		require.NoError(t, err)
+		s := &segmenter{Follower: f, repository: r, conn: frozenConn(t)}
+		defer s.disconnect()
+		s.storeLast(t.Context())
+		segments, err := r.Segments(t.Context(), line)
+		require.NoError(t, err)
+		require.Len(t, segments, 1)
+	})
 }

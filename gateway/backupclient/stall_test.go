@@ -38,15 +38,25 @@ func TestSilentMember(t *testing.T) {
 	})
 }
 
+// frozenConn returns a connection on which every stream hangs.
+func frozenConn(t *testing.T) *grpc.ClientConn {
+	t.Helper()
+	hang := func(
+		ctx context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	conn, err := grpc.NewClient("passthrough:///unused",
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(hang))
+	require.NoError(t, err)
+	return conn
+}
+
 // A member that never begins a backup counts as unreachable, so the next endpoint is tried.
 func TestBackupDoesNotBegin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		hang := func(ctx context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption) (grpc.ClientStream, error) {
-			<-ctx.Done()
-			return nil, ctx.Err()
-		}
-		conn, err := grpc.NewClient("passthrough:///unused", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(hang))
-		require.NoError(t, err)
+		conn := frozenConn(t)
 		defer func() { require.NoError(t, conn.Close()) }()
 		c := creator{Options: Options{Full: true}}
 		require.Equal(t, codes.DeadlineExceeded, status.Code(c.beginInTime(t.Context(), conn)))
