@@ -60,6 +60,10 @@ var rules = []rule{
 	{"pebbledash_archive_failures_total", longWindow, 0, Finding{
 		Level: Warn, What: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
 	}},
+	{"pebbledash_archive_has_failed", 0, 0, Finding{
+		Level: Warn, What: "The history has failed, so compacted versions are not kept.",
+		Advice: "The member's log has the cause. Fix it, and restart the member.",
+	}},
 	{"pebbledash_group_leader_changes_total", longWindow, 4, Finding{
 		Level: Warn, What: "A raft group has changed its leader more than 4 times in 15 minutes.",
 		Advice: "Unless members were restarted, look for a slow disk or a slow network, or raise --election-timeout.",

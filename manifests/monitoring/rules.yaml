@@ -161,6 +161,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "LSM compactions of {{ $labels.database }} fail on {{ $labels.instance }}: the log says why."
+      - alert: PebbledashHistoryFailed
+        expr: pebbledash_archive_has_failed{job="pebbledash"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The history of {{ $labels.instance }} has failed, so compacted versions are not kept."
+          description: The member's log has the cause. Fix it, and restart the member.
 
   - name: pebbledash.clients
     rules:

@@ -74,7 +74,7 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	s := d.sample()
 	d.engine.Collect(ch, "state", s.state, &m.metrics.stateStalls)
 	d.engine.Collect(ch, "log", s.logs, &m.metrics.logStalls)
-	d.history.collect(ch, m.history.store, s.historyBytes)
+	d.history.collect(ch, m.history, s.historyBytes)
 	size := float64(m.Status().DBSize)
 	gauge(d.size, size)
 	gauge(d.inUse, size)
@@ -125,7 +125,7 @@ func (d *dbCollector) refresh() (any, error) {
 		}
 	}
 	if h := m.history.store; h != nil {
-		s.historyBytes, _ = h.DiskUsage() // Ignore the error: the history's failure counter already shows a broken store.
+		s.historyBytes, _ = h.DiskUsage() // Ignore the error: pebbledash_archive_has_failed shows a broken store.
 	}
 	d.last.Store(s)
 	return s, nil

@@ -1,14 +1,10 @@
 package member
 
-import (
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/pebbledash/pebbledash/storage/history"
-)
+import "github.com/prometheus/client_golang/prometheus"
 
 // historyMetrics collects the metrics of the history store.
 type historyMetrics struct {
-	versions, bytes, lost, slots, disk, limit *prometheus.Desc
+	versions, bytes, lost, slots, disk, limit, failed *prometheus.Desc
 }
 
 func newHistoryMetrics() historyMetrics {
@@ -23,21 +19,32 @@ func newHistoryMetrics() historyMetrics {
 			"up to ten minutes of history."),
 		disk:  desc("disk_bytes", "Size of the history on disk."),
 		limit: desc("disk_limit_bytes", "Maximum size of the history on disk."),
+		failed: desc("has_failed", "1 if the history could not be opened or its database has failed, otherwise 0. "+
+			"The member runs without a failed history until it restarts."),
 	}
 }
 
 func (d historyMetrics) describe(ch chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{d.versions, d.bytes, d.lost, d.slots, d.disk, d.limit} {
+	for _, desc := range []*prometheus.Desc{d.versions, d.bytes, d.lost, d.slots, d.disk, d.limit, d.failed} {
 		ch <- desc
 	}
 }
 
-func (d historyMetrics) collect(ch chan<- prometheus.Metric, a *history.Store, diskBytes uint64) {
-	if a == nil {
+func (d historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, diskBytes uint64) {
+	if kh.cfg.History == nil {
 		return
 	}
 	send := func(desc *prometheus.Desc, kind prometheus.ValueType, v int64) {
 		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
+	}
+	var failed int64
+	if kh.usable() == nil {
+		failed = 1
+	}
+	send(d.failed, prometheus.GaugeValue, failed)
+	a := kh.store
+	if a == nil {
+		return
 	}
 	send(d.versions, prometheus.CounterValue, a.Versions.Load())
 	send(d.bytes, prometheus.CounterValue, a.Bytes.Load())

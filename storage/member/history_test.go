@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -105,4 +107,42 @@ func TestStartFreesSpaceFirst(t *testing.T) {
 		}))
 	}
 	c.open(n)
+}
+
+// A metric shows that the history has failed, at the start or later. The member stays ready.
+func TestHistoryFailureMetric(t *testing.T) {
+	for _, when := range []string{"off", "never", "at the start", "later"} {
+		t.Run(when, func(t *testing.T) {
+			var broken atomic.Bool
+			broken.Store(when == "at the start")
+			reg := prometheus.NewRegistry()
+			c := newCluster(t, 1, func(cfg *member.Config) {
+				if when != "off" {
+					withHistory(cfg)
+				}
+				cfg.Registerer = reg
+				cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+					isWrite := op.Kind.ReadOrWrite() == errorfs.OpIsWrite
+					if broken.Load() && isWrite && strings.HasPrefix(op.Path, "data/history/") {
+						return syscall.EIO
+					}
+					return nil
+				}))
+			})
+			n := c.nodes[0]
+			c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+			broken.Store(when == "at the start" || when == "later")
+			n.put("/registry/pods/a", "1")
+			rev := n.put("/registry/pods/a", "2")
+			n.do(&evaluate.Compact{Revision: rev})
+			require.NoError(t, n.CompactWait(t.Context(), rev))
+
+			require.Equal(t, broken.Load(), metricOf(t, reg, "pebbledash_archive_has_failed", "") == 1)
+			wasOpened := metricOf(t, reg, "pebbledash_archive_disk_limit_bytes", "") > 0
+			require.Equal(t, when == "never" || when == "later", wasOpened)
+			for _, check := range n.Checks() {
+				require.NoError(t, check.Run(t.Context()), check.Name)
+			}
+		})
+	}
 }

@@ -43,6 +43,7 @@ const healthy = `load 1m
 	pebbledash_engine_slow_disk_operations_total{job="pebbledash",instance="m1",database="log"} 4+0x60
 	pebbledash_engine_write_stall_seconds_total{job="pebbledash",instance="m1",database="log"} 4+0x60
 	pebbledash_engine_failed_compactions_total{job="pebbledash",instance="m1",database="log"} 0+0x60
+	pebbledash_archive_has_failed{job="pebbledash",instance="m1"} 0+0x60
 	pebbledash_watchcache_lag_revisions{job="pebbledash",instance="m1"} 3+0x60
 	pebbledash_watchcache_overruns_total{job="pebbledash",instance="m1"} 1+0x60
 	pebbledash_flowcontrol_request_wait_duration_seconds_bucket{job="pebbledash",instance="m1",priority_level="lists",le="0.1"} 0+60x60
@@ -79,6 +80,7 @@ var ill = map[string]string{
 	"PebbledashSlowDisk":          `pebbledash_engine_slow_disk_operations_total{job="pebbledash",instance="m2",database="log"} 0+1x60`,
 	"PebbledashWriteStalls":       `pebbledash_engine_write_stall_seconds_total{job="pebbledash",instance="m2",database="log"} 0+9x60`,
 	"PebbledashCompactionsFail":   `pebbledash_engine_failed_compactions_total{job="pebbledash",instance="m2",database="log"} 0+1x60`,
+	"PebbledashHistoryFailed":     `pebbledash_archive_has_failed{job="pebbledash",instance="m2"} 1+0x60`,
 	"PebbledashWatchCacheLags":    `pebbledash_watchcache_lag_revisions{job="pebbledash",instance="m2"} 3000+0x60`,
 	"PebbledashWatchCacheOverrun": `pebbledash_watchcache_overruns_total{job="pebbledash",instance="m2"} 0+1x60`,
 	"PebbledashRejectsRequests":   `pebbledash_flowcontrol_rejected_requests_total{job="pebbledash",instance="m1",priority_level="lists",resource="pods",reason="time-out"} 0+1x60`,
