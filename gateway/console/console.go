@@ -41,6 +41,8 @@ var files embed.FS
 
 // Source is the part of *member.Member that the pages use.
 type Source interface {
+	Leader() uint64
+	IsConnected(id uint64) bool
 	Closed() int64
 	Compacted() int64
 	Bytes() int64
@@ -328,7 +330,15 @@ func parts(key string) []string { return strings.SplitAfter(key, "/") }
 // view is the data of a page's template.
 type view struct {
 	Title, Active, User, Member string
+	IsCutOff                    bool
 	Data                        any
+}
+
+// isCutOff reports whether the member has no contact with a leader. Its state may then be stale.
+func (c *console) isCutOff() bool {
+	// A learner never starts an election, so it may remember a leader that it cannot reach.
+	leader := c.Source.Leader()
+	return leader == 0 || !c.Source.IsConnected(leader)
 }
 
 // page returns a handler that renders the result of fill.
@@ -342,7 +352,8 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 			code = form.status()
 		}
 		var out bytes.Buffer
-		if err := c.pages[shown].Execute(&out, view{title, name, callerOf(r).User(), c.Name, data}); err != nil {
+		v := view{title, name, callerOf(r).User(), c.Name, c.isCutOff(), data}
+		if err := c.pages[shown].Execute(&out, v); err != nil {
 			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
 			http.Error(w, "cannot render the page", http.StatusInternalServerError)
 			return

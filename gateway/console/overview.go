@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/dustin/go-humanize"
@@ -23,6 +24,8 @@ func (c *console) jsonHandler(fill func(*console, *http.Request) (any, error)) h
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
+		// The browser script uses this header to show or hide the warning in layout.html.
+		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.isCutOff()))
 		_ = json.NewEncoder(w).Encode(data) // The client may have disconnected.
 	})
 }

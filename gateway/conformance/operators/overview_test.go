@@ -17,11 +17,14 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/gateway/console"
 )
 
-// startThree starts three members, of which the first serves the console. The returned function waits until the
-// overview page contains a text, and returns the page.
-func startThree(t *testing.T, configureLast func(*server.Config)) (last *server.Server, awaitOverview func(text string) string) {
+// startThree starts three members, of which the first serves the console at consoleURL. The returned function waits
+// until the overview page contains a text, and returns the page.
+func startThree(t *testing.T, configureLast func(*server.Config)) (
+	members []*server.Server, consoleURL string, awaitOverview func(text string) string,
+) {
 	t.Helper()
 	urls, err := server.FreeURLs(4)
 	require.NoError(t, err)
@@ -45,9 +48,10 @@ func startThree(t *testing.T, configureLast func(*server.Config)) (last *server.
 		t.Cleanup(func() { server.End(t, m) })
 	}
 	require.Equal(t, make([]error, 3), errs)
-	return members[2], func(text string) (page string) {
+	consoleURL = urls[3] + console.Path
+	return members, consoleURL, func(text string) (page string) {
 		require.Eventually(t, func() bool {
-			_, page = ask(t, http.DefaultClient, urls[3]+"/console/", nil)
+			_, page = ask(t, http.DefaultClient, consoleURL, nil)
 			return strings.Contains(html.UnescapeString(page), text)
 		}, patience, 250*time.Millisecond, text)
 		return page
@@ -59,9 +63,10 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	ca, err := certs.New(t.TempDir(), "ca")
 	require.NoError(t, err)
 	require.NoError(t, ca.Issue("peer", "peer", "127.0.0.1")) // valid for a day
-	last, await := startThree(t, func(cfg *server.Config) {
+	members, _, await := startThree(t, func(cfg *server.Config) {
 		cfg.Args = []string{"--peer-cert-file=" + ca.Path("peer.crt"), "--peer-key-file=" + ca.Path("peer.key")}
 	})
+	last := members[2]
 	require.Contains(t, await("m3: The certificate for members expires in 23 hours."), "none seen")
 
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{last.Endpoint()}, Logger: zap.NewNop()})
@@ -85,12 +90,42 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	require.NotContains(t, await("m3: The member is down"), "All is well")
 }
 
+// Every page warns while the member is cut off. The routes that the browser script polls report it in a header.
+func TestConsoleOfCutOffMember(t *testing.T) {
+	members, consoleURL, await := startThree(t, func(*server.Config) {})
+	const shown, hidden = `id="stale" class="bad" role="alert">`, `id="stale" class="bad" role="alert" hidden>`
+	staleHeader := func(route string) string {
+		resp, err := http.Get(consoleURL + route)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+		require.Equal(t, http.StatusOK, resp.StatusCode, route)
+		return resp.Header.Get("Pebbledash-Stale")
+	}
+	await(hidden)
+
+	require.NoError(t, members[1].Kill())
+	require.NoError(t, members[2].Kill())
+	await("No leader is known")
+	for _, route := range console.Routes() {
+		switch {
+		case route == "state" || route == "live/changes":
+			require.Equal(t, "true", staleHeader(route), route)
+		case filepath.Ext(route) == "":
+			_, page := ask(t, http.DefaultClient, consoleURL+route, nil)
+			require.Contains(t, page, shown, route)
+		}
+	}
+
+	require.NoError(t, members[1].Restart(t.Context()))
+	require.Eventually(t, func() bool { return staleHeader("live/changes") == "false" }, patience, 50*time.Millisecond)
+}
+
 func TestOverviewWithReleasedMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds a released version")
 	}
 	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
 	require.NoError(t, err)
-	_, await := startThree(t, func(cfg *server.Config) { cfg.Binary = old.Path })
+	_, _, await := startThree(t, func(cfg *server.Config) { cfg.Binary = old.Path })
 	require.NotContains(t, await("m3: The member runs an older version"), "All is well")
 }

@@ -17,6 +17,14 @@ const two = (n) => String(n).padStart(2, "0");
 const day = (t) => [t.getFullYear(), two(t.getMonth() + 1), two(t.getDate())].join("-");
 const clock = (t) => [t.getHours(), t.getMinutes(), t.getSeconds()].map(two).join(":");
 
+// poll fetches data, and updates the warning that the member is cut off.
+const poll = async (url, options) => {
+  const answer = await fetch(url, options);
+  if (!answer.ok) throw new Error(await answer.text());
+  document.getElementById("stale").hidden = answer.headers.get("Pebbledash-Stale") !== "true";
+  return answer;
+};
+
 const series = {};
 const remember = (name, value) => {
   const values = (series[name] ||= []);
@@ -59,8 +67,7 @@ const overview = () => {
   const look = async () => {
     let answer;
     try {
-      answer = await fetch("/console/state", { signal: AbortSignal.timeout(5 * interval) });
-      if (!answer.ok) throw new Error(await answer.text());
+      answer = await poll("/console/state", { signal: AbortSignal.timeout(5 * interval) });
     } catch {
       tell([{ level: "gone", what: "This member does not answer.", advice: "This page is from " + clock(seen) + ". Look at another member's console." }]);
       before = undefined;
@@ -134,8 +141,7 @@ const live = (table) => {
   };
   const look = async () => {
     const { prefix, namespace, name, all = "" } = table.dataset;
-    const answer = await fetch("/console/live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
-    if (!answer.ok) throw new Error(await answer.text());
+    const answer = await poll("/console/live/changes?" + new URLSearchParams({ prefix, namespace, name, all, from }));
     const { changes, next, missed, cut } = await answer.json();
     if (paused) return false; // Pause was pressed during the request.
     if (missed) row("", ["", "", "Some changes were compacted before they could be shown.", "", ""]);
