@@ -171,7 +171,9 @@ func asStatus(err error) error {
 	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
 		return apierrors.NewBadRequest(err.Error())
 	case errors.Is(err, rpctypes.ErrGRPCCorrupt):
-		return apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")
+		refusal := apierrors.NewServiceUnavailable("this member's data may be corrupt (alarm CORRUPT)")
+		refusal.ErrStatus.Details = &metav1.StatusDetails{Causes: []metav1.StatusCause{{Type: v1alpha1.CauseMemberCorrupt}}}
+		return refusal
 	default:
 		return apierrors.NewInternalError(err)
 	}

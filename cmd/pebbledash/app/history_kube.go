@@ -191,8 +191,7 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 }
 
 // isUnreachableThroughKube reports whether err means that kube-apiserver cannot reach the operators' API.
-// Status 503 counts only if the message does not mention CORRUPT, because a reachable member with that alarm
-// also answers 503.
 func isUnreachableThroughKube(err error) bool {
-	return apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !strings.Contains(err.Error(), "CORRUPT")
+	return apierrors.IsNotFound(err) ||
+		apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt)
 }

@@ -124,5 +124,6 @@ func TestObjectVersionsOfCorruptMember(t *testing.T) {
 		code, body = ask(t, http.DefaultClient, versions+query, nil)
 		require.Equal(t, http.StatusServiceUnavailable, code, body)
 		require.Contains(t, body, "CORRUPT")
+		require.Contains(t, body, `"MemberCorrupt"`, "clients look for this cause")
 	}
 }

@@ -24,6 +24,10 @@ const (
 // BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
 const BytesAnnotation = "pebbledash.github.io/bytes"
 
+// CauseMemberCorrupt is the cause of status 503 from a member that a CORRUPT alarm names. kube-apiserver sends the same
+// status without this cause if it cannot reach a member.
+const CauseMemberCorrupt metav1.CauseType = "MemberCorrupt"
+
 // ObjectVersion is a Kubernetes object as it was at a revision. Its name has three parts, separated by
 // colons: the resource, the object's name and the revision. A user who may read the object may read its
 // versions.

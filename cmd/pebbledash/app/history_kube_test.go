@@ -1,0 +1,32 @@
+package app
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"k8s.io/client-go/rest"
+
+	"github.com/pebbledash/pebbledash/gateway/search"
+)
+
+// The commands advise registering the API after a 503, unless a corrupt member has sent it.
+func TestUnavailableThroughKube(t *testing.T) {
+	for details, wantAdvice := range map[string]bool{`{}`: true, `{"causes":[{"reason":"MemberCorrupt"}]}`: false} {
+		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusServiceUnavailable)
+			fmt.Fprintf(w, `{"kind":"Status","apiVersion":"v1","status":"Failure","code":503,`+
+				`"reason":"ServiceUnavailable","message":"any text","details":%s}`, details)
+		}))
+		t.Cleanup(s.Close)
+		k, err := newKubeHistory(&rest.Config{Host: s.URL}, "/registry")
+		require.NoError(t, err)
+		_, err = k.find(t.Context(), search.Query{}, 1)
+		require.ErrorContains(t, err, "any text")
+		require.Equal(t, wantAdvice, strings.Contains(err.Error(), "register it"), err)
+	}
+}
