@@ -19,9 +19,9 @@ func (c *cluster) noteAbandoned() {
 		if !ok {
 			continue
 		}
-		first, _, err := sequencer.FindAbandoned(context.Background(), replicas)
+		found, err := sequencer.FindAbandoned(context.Background(), replicas)
 		must(err)
-		for g, index := range first {
+		for g, index := range found.FirstAbandoned {
 			if index == 0 {
 				continue
 			}

@@ -172,6 +172,18 @@ func (m *Member) EpochOfLastGroup() uint64 {
 	return m.backend.replicas[len(m.backend.replicas)-1].store.Applied().Epoch
 }
 
+// LastIndexOfCore returns the last index in core's log.
+func (m *Member) LastIndexOfCore() uint64 {
+	last, _ := m.backend.core.log.LastIndex()
+	return last
+}
+
+// LastDecision returns the ID of the last decision that core has applied, or 0 if it cannot be read.
+func (m *Member) LastDecision() uint64 {
+	id, _, _ := m.backend.core.store.Decision()
+	return id
+}
+
 // PublishAgain repeats the last step before readiness, and reports whether it has succeeded.
 func (m *Member) PublishAgain(ctx context.Context) bool {
 	m.readiness.published.Store(false)

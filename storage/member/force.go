@@ -37,10 +37,11 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		}
 		alone = alone && len(others[i]) == 0
 	}
-	abandoned, newestEpoch, err := sequencer.FindAbandoned(ctx, stored)
+	found, err := sequencer.FindAbandoned(ctx, stored)
 	if err != nil {
 		return err
 	}
+	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	lastToKeep := func(i int) uint64 {
 		if abandoned[i] > 0 {
 			return abandoned[i] - 1
@@ -54,6 +55,10 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		if r.store.Applied().Completed > lastToKeep(0) {
 			return errHalfRestored
 		}
+	}
+	if found.Unverified {
+		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
+			"is compacted; this member might hold only part of that transaction")
 	}
 	// The core group's next raft term becomes the next sequencer epoch. That epoch must exceed every epoch in any
 	// group's log or state. The core group's term can be too low for that if this member could reach another group's

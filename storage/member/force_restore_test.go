@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -43,15 +44,17 @@ func TestForceNewClusterAmidRestore(t *testing.T) {
 		})
 	})
 	t.Run("compacted above its own revision", func(t *testing.T) {
-		testForceAmidRestore(t, func(c *cluster) {
-			rev := c.nodes[0].put("core", "v")
-			c.nodes[0].do(&evaluate.Compact{Revision: rev})
-			for _, n := range c.nodes[:2] {
-				c.eventually(func() bool { return n.Compacted() == rev }, "the compaction does not take effect")
-				require.NoError(t, n.CompactWait(t.Context(), rev))
-			}
-		}, nil)
+		testForceAmidRestore(t, func(c *cluster) { compact(c, c.nodes[0].put("core", "v")) }, nil)
 	})
+}
+
+// compact compacts at rev, and waits until the first two members have deleted the compacted versions.
+func compact(c *cluster, rev int64) {
+	c.nodes[0].do(&evaluate.Compact{Revision: rev})
+	for _, n := range c.nodes[:2] {
+		c.eventually(func() bool { return n.Compacted() == rev }, "the compaction does not take effect")
+		require.NoError(c.t, n.CompactWait(c.t.Context(), rev))
+	}
 }
 
 func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
@@ -124,7 +127,8 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 			n := halfRestored(t, held, c.ahead, restoreSteps{
 				setup: func(cl *cluster) { reused = cl.nodes[0].put(kept, "v") + 1 },
 				stop: func(cl *cluster) {
-					abandonWrites(cl, held, c.key)
+					put := &evaluate.Put{Key: []byte(c.key), Value: []byte("v")}
+					abandonWrites(cl, held, 1, put, put)
 					txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("/registry/pods/later"), Value: []byte("v")}}}
 					if held == "pods" { // The survivor must complete this multi-group change in pods.
 						txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("later"), Value: []byte("v")})
@@ -143,9 +147,47 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 	}
 }
 
-// abandonWrites makes the third member log two writes to key while it leads alone. It then stops that member, and
-// starts the others. group names the group that owns key.
-func abandonWrites(c *cluster, group, key string) {
+// The survivor logged a split decision that never reached a quorum. The next sequencer logged another decision at the
+// same index, and the survivor has its part in pods. The survivor must not silently serve half of each.
+func TestForceNewClusterWithReplacedDecision(t *testing.T) {
+	t.Parallel()
+	const pieces = 12 // The next epoch needs a few of these indexes to begin.
+	txn := func(inCore []byte, inPods string) evaluate.Op {
+		return &evaluate.Txn{Success: []evaluate.Op{
+			&evaluate.Put{Key: []byte("core"), Value: inCore},
+			&evaluate.Put{Key: []byte("/registry/pods/p"), Value: []byte(inPods)},
+		}}
+	}
+	replace := func(c *cluster) {
+		c.eventually(func() bool { return c.nodes[2].Formats() >= group.PieceFormats }, "entries cannot be split")
+		index := abandonWrites(c, "core", pieces, txn(make([]byte, (pieces-1)<<20), "abandoned"))
+		leader := c.leader()
+		for leader.LastIndexOfCore() < index-1 {
+			leader.put("filler", "v")
+		}
+		leader.do(txn(nil, "committed"))
+		require.Equal(t, index, leader.LastDecision())
+	}
+	t.Run("refused", func(t *testing.T) {
+		t.Parallel()
+		halfRestored(t, "core", "pods", restoreSteps{stop: replace}).refused("stopped at different points in time")
+	})
+	t.Run("compacted", func(t *testing.T) {
+		t.Parallel()
+		n := halfRestored(t, "core", "pods", restoreSteps{stop: replace, whileDown: func(c *cluster) {
+			compact(c, c.nodes[0].put("/registry/pods/p", "later"))
+		}})
+		n.c.open(n)
+		defer n.close()
+		require.Equal(t, 1, n.log.count("cannot verify the last transaction that spans several raft groups, because its "+
+			"revision is compacted; this member might hold only part of that transaction"))
+	})
+}
+
+// abandonWrites makes the third member log the writes while it leads alone. It then stops that member, and starts the
+// others. Each write takes the given number of entries in the log of the named group. abandonWrites returns the last
+// index in the third member's log of core.
+func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op) uint64 {
 	t, last := c.t, c.nodes[2]
 	if leader := c.leader(); leader != last {
 		c.eventually(func() bool { return leader.MoveLeader(t.Context(), last.id()) == nil }, "the leadership does not move")
@@ -160,18 +202,20 @@ func abandonWrites(c *cluster, group, key string) {
 	i := slices.IndexFunc(last.Groups(), func(g member.GroupStatus) bool { return g.Name == group })
 	ctx, cancel := context.WithCancel(t.Context())
 	var writes sync.WaitGroup
-	for range 2 {
+	for _, op := range ops {
 		logged := last.Groups()[i].LogEntries
 		writes.Go(func() {
-			_, err := last.Do(ctx, &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
+			_, err := last.Do(ctx, op, member.TableVersion{})
 			assert.Error(t, err)
 		})
-		c.eventually(func() bool { return last.Groups()[i].LogEntries > logged }, "the write is not logged")
+		c.eventually(func() bool { return last.Groups()[i].LogEntries >= logged+entries }, "the write is not logged")
 	}
 	cancel()
 	writes.Wait()
+	index := last.LastIndexOfCore()
 	last.close()
 	c.open(c.except(last)...)
+	return index
 }
 
 // restoreSteps are the optional callbacks of halfRestored, in the order in which they run.

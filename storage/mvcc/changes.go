@@ -49,6 +49,61 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
+// HasApplied reports whether the store's changes in the revisions of the encoded effects are exactly the changes that
+// the effects make. It returns ErrCompacted if a compaction might have removed some of them.
+//
+// REQUIRES: the effects create a revision, and change only keys. No Scrub is running.
+func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
+	revisions, err := RevisionsOf(effects)
+	if err != nil {
+		return false, err
+	}
+	if revisions[0] <= s.Compacted() {
+		return false, ErrCompacted
+	}
+	w, err := newWalk(ctx, []*Store{s}, Span{}, revisions[0], revisions[len(revisions)-1])
+	if err != nil {
+		return false, err
+	}
+	defer w.close()
+	var main int64
+	// nextIs reports whether the next change writes the given record to a key in [first, last].
+	nextIs := func(first, last, record []byte) bool {
+		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
+			return false
+		}
+		var stored []byte
+		stored, w.err = w.record()
+		return w.err == nil && bytes.Equal(stored, record)
+	}
+	same := true
+	for r := (effectReader{buf: effects}); same && len(r.buf) > 0; {
+		switch kind, _ := r.kind(); kind { // RevisionsOf has checked the encoding.
+		case effectTime:
+			r.num()
+		case effectRevision:
+			main = r.num()
+		case effectPut:
+			_, key := r.num(), r.bytes()
+			h := Head{Create: r.num(), Version: r.num(), Lease: r.num()}
+			_, value := r.num(), r.bytes()
+			same = nextIs(key, key, appendRecord(nil, h, value))
+		case effectDelete:
+			_, key, _ := r.num(), r.bytes(), r.num()
+			same = nextIs(key, key, nil)
+		case effectBulk:
+			_, keys, _, _, first, last := r.num(), r.num(), r.num(), r.num(), r.bytes(), r.bytes()
+			for ; same && keys > 0; keys-- {
+				same = nextIs(first, last, nil)
+			}
+		default:
+			return false, fmt.Errorf("mvcc: cannot compare a change of kind %d with the stored keys", kind)
+		}
+	}
+	same = same && !w.next()
+	return same, w.err
+}
+
 // ChangesView is a view of the changes in a range of revisions. It must be closed, and is not safe
 // for concurrent use.
 type ChangesView struct{ w *walk }

@@ -53,6 +53,57 @@ func TestEffectsCutShort(t *testing.T) {
 	s.checkLayout(t)
 }
 
+// HasApplied tells the applied effects from all others with the same revision, before and after the tombstones of a bulk
+// delete are written.
+func TestHasApplied(t *testing.T) {
+	type change struct {
+		put, value, deleted, bulkLast string
+		bulkKeys                      int64
+	}
+	encode := func(c change) []byte {
+		e := mvcc.NewEffects(nil)
+		e.Time(1764597600000)
+		e.Revision(3)
+		e.Put(0, []byte(c.put), mvcc.Head{Create: 3, Version: 1}, 0, []byte(c.value))
+		e.Delete(1, []byte(c.deleted), 0)
+		e.Bulk(&mvcc.BulkDelete{
+			Rev: mvcc.Revision{Sub: 2}, Keys: c.bulkKeys, KeyBytes: c.bulkKeys, First: []byte("b"), Last: []byte(c.bulkLast),
+		})
+		return e.Bytes()
+	}
+	e := mvcc.NewEffects(nil)
+	e.Revision(2)
+	for i, key := range []string{"a", "b", "c"} {
+		e.Put(int64(i), []byte(key), mvcc.Head{Create: 2, Version: 1}, 0, nil)
+	}
+	applied := change{"k", "v", "a", "c", 2}
+	s := newScript(t)
+	b := s.store.NewBatch()
+	require.NoError(t, b.Add(1, 1, append(e.Bytes(), encode(applied)...)))
+	_, err := b.Commit()
+	require.NoError(t, err)
+	for range 2 {
+		for _, c := range []change{
+			applied,
+			{"l", "v", "a", "c", 2},
+			{"k", "w", "a", "c", 2},
+			{"k", "v", "A", "c", 2},
+			{"k", "v", "a", "b", 2},
+			{"k", "v", "a", "c", 1},
+			{"k", "v", "a", "c", 3},
+		} {
+			has, err := s.store.HasApplied(t.Context(), encode(c))
+			require.NoError(t, err)
+			require.Equal(t, c == applied, has, c)
+		}
+		_, err = s.store.WriteTombstones(t.Context(), 10)
+		require.NoError(t, err)
+	}
+	s.store.Compact(3)
+	_, err = s.store.HasApplied(t.Context(), encode(applied))
+	require.ErrorIs(t, err, mvcc.ErrCompacted)
+}
+
 func TestRevisionsOf(t *testing.T) {
 	e := mvcc.NewEffects(everyEffect())
 	e.Revision(300)

@@ -1,8 +1,11 @@
 package sequencer
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -17,24 +20,35 @@ type StoredReplica struct {
 	Store *mvcc.Store
 }
 
+// Findings is the result of [FindAbandoned].
+type Findings struct {
+	// FirstAbandoned holds the index of each replica's first abandoned entry, or 0 if none is found. No entry from that
+	// index on was ever committed.
+	FirstAbandoned []uint64
+	// NewestEpoch is the highest epoch in any state or log.
+	NewestEpoch uint64
+	// Unverified is set if a decision in core's log might be abandoned, and a compaction has removed the evidence.
+	Unverified bool
+}
+
 // FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if it was not committed
 // before the next epoch's fence. The next sequencer may reuse the entry's revisions, so --force-new-cluster must not
-// commit it.
-//
-// For each replica, first holds the index of the first abandoned entry, or 0 if none is found. No entry from that index
-// on was ever committed. newestEpoch is the highest epoch in any state or log. replicas[0] must be core's replica.
+// commit it. replicas[0] must be core's replica.
 //
 // NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
 // proves nothing, because a crash can leave it below acknowledged writes.
-func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint64, newestEpoch uint64, _ error) {
-	s := survey{replicas: replicas, decidedBy: map[int64]uint64{}}
+func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
+	s := survey{
+		replicas: replicas, decidedBy: map[int64]uint64{},
+		coreCommitted: replicas[0].Store.Applied().Index, parts: map[partID]loggedPart{}, replaced: math.MaxUint64,
+	}
 	id, others, err := replicas[0].Store.Decision()
 	if err != nil {
-		return nil, 0, err
+		return Findings{}, err
 	}
 	s.decisionID = id
 	if s.decision, err = revisionsByGroup(others); err != nil {
-		return nil, 0, err
+		return Findings{}, err
 	}
 	for _, revisions := range s.decision {
 		s.noteDecided(id, revisions)
@@ -42,29 +56,32 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (first []uint6
 	candidates := make([][]loggedWrite, len(replicas))
 	for i, r := range replicas {
 		if candidates[i], err = s.readLog(r); err != nil {
-			return nil, 0, fmt.Errorf("sequencer: cannot read the log of raft group %d: %w", r.Store.Group(), err)
+			return Findings{}, fmt.Errorf("sequencer: cannot read the log of raft group %d: %w", r.Store.Group(), err)
+		}
+		if err := s.checkAppliedCompletion(ctx, r.Store); err != nil {
+			return Findings{}, fmt.Errorf("sequencer: cannot read the state of raft group %d: %w", r.Store.Group(), err)
 		}
 	}
-	first = make([]uint64, len(replicas))
+	s.FirstAbandoned = make([]uint64, len(replicas))
 	for i, writes := range candidates {
 		for _, w := range writes {
 			abandoned, err := s.isAbandoned(ctx, w)
 			if err != nil {
-				return nil, 0, err
+				return Findings{}, err
 			}
 			if abandoned {
-				first[i] = w.index
+				s.FirstAbandoned[i] = w.index
 				break
 			}
 		}
 	}
-	return first, s.newestEpoch, nil
+	return s.Findings, nil
 }
 
 // survey holds the facts that FindAbandoned has collected from all replicas.
 type survey struct {
-	replicas    []StoredReplica
-	newestEpoch uint64
+	Findings
+	replicas []StoredReplica
 	// firstWrites holds each group's first unapplied write of each epoch.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
@@ -74,6 +91,63 @@ type survey struct {
 	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
 	// decision, and the unapplied completions.
 	decidedBy map[int64]uint64
+	// coreCommitted is an index up to which core's log is known to be committed. No decision above it is.
+	coreCommitted uint64
+	// parts holds the parts of the decisions above coreCommitted.
+	parts map[partID]loggedPart
+	// replaced is the lowest ID of a completion whose decision is not in core's log. The cluster has committed that
+	// decision at this index. So the entries that this member has from this index on were never committed.
+	replaced uint64
+}
+
+// partID identifies a decision's effects on one group other than core.
+type partID struct {
+	decision uint64
+	group    mvcc.GroupID
+}
+
+// loggedPart holds a decision's epoch, and its effects on one group.
+type loggedPart struct {
+	epoch   uint64
+	effects []byte
+}
+
+// noteCoreEntry adds an entry of core's log to s.coreCommitted or s.parts.
+func (s *survey) noteCoreEntry(e group.Unapplied) error {
+	if e.Committed {
+		s.coreCommitted = e.Index
+		return nil
+	}
+	parts, err := decodeEffects(bytes.Clone(e.Others))
+	for _, p := range parts {
+		s.parts[partID{e.Index, p.Group}] = loggedPart{e.Epoch, p.Effects}
+	}
+	return err
+}
+
+// noteMismatch records that a completion matches no part in s.parts.
+func (s *survey) noteMismatch(id uint64) {
+	if id > s.coreCommitted {
+		s.replaced = min(s.replaced, id)
+	}
+}
+
+// checkAppliedCompletion compares a group's last applied completion with the decision in core's log.
+func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
+	applied := store.Applied()
+	part, matches := s.parts[partID{applied.Completed, store.Group()}]
+	if matches && applied.Epoch > part.epoch { // Only a newer epoch reuses an index.
+		matches, err = store.HasApplied(ctx, part.effects)
+	}
+	switch {
+	case errors.Is(err, mvcc.ErrCompacted):
+		s.Unverified = true
+	case err != nil:
+		return err
+	case !matches:
+		s.noteMismatch(applied.Completed)
+	}
+	return nil
 }
 
 func (s *survey) noteDecided(id uint64, revisions []int64) {
@@ -96,12 +170,18 @@ type loggedWrite struct {
 }
 
 // readLog adds a replica's log to the survey. It returns the writes that are not known to be committed.
+// REQUIRES: core's log is read first.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
 	completed, lastWriteEpoch := applied.Completed, uint64(0)
-	s.newestEpoch = max(s.newestEpoch, applied.Epoch)
+	s.NewestEpoch = max(s.NewestEpoch, applied.Epoch)
 	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
-		s.newestEpoch = max(s.newestEpoch, e.Epoch)
+		s.NewestEpoch = max(s.NewestEpoch, e.Epoch)
+		if r.Store.Group() == mvcc.CoreGroup {
+			if err := s.noteCoreEntry(e); err != nil {
+				return err
+			}
+		}
 		own, err := mvcc.RevisionsOf(e.Effects)
 		if err != nil {
 			return err
@@ -110,6 +190,9 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)
+			if !bytes.Equal(e.Effects, s.parts[partID{e.Completes, r.Store.Group()}].effects) {
+				s.noteMismatch(e.Completes)
+			}
 			return nil
 		}
 		w := loggedWrite{group: r.Store.Group(), index: e.Index, epoch: e.Epoch, completed: completed}
@@ -137,6 +220,9 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 
 // isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
+	if isDecision := len(w.byGroup) > 1; isDecision && w.index >= s.replaced {
+		return true, nil
+	}
 	highest := w.revisions[len(w.revisions)-1]
 	// Had w been committed, a newer epoch would have begun above w's revisions, and only after completing w.
 	for _, first := range s.firstWrites {

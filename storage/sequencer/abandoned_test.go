@@ -24,6 +24,9 @@ type stored struct {
 
 func (s stored) EachUnapplied(_ *mvcc.Store, fn func(group.Unapplied) error) error {
 	for i, e := range s.log {
+		if e.Kind == group.KindPiece {
+			continue
+		}
 		e.Index = uint64(100 + i)
 		if err := fn(e); err != nil {
 			return err
@@ -68,13 +71,15 @@ func TestFindAbandoned(t *testing.T) {
 	decision := func(epoch uint64, revision int64) group.Unapplied {
 		return group.Unapplied{Kind: group.KindDecision, Epoch: epoch, Others: inPods(revision)}
 	}
-	completion := func(epoch, id uint64, revision int64) group.Unapplied {
-		return group.Unapplied{Kind: group.KindCompletion, Epoch: epoch, Completes: id, Effects: putsAt(revision)}
+	completion := func(epoch, id uint64, revisions ...int64) group.Unapplied {
+		return group.Unapplied{Kind: group.KindCompletion, Epoch: epoch, Completes: id, Effects: putsAt(revisions...)}
 	}
 	logOf := func(entries ...group.Unapplied) stored { return stored{epoch: 2, log: entries} }
 	elsewhere := encodeEffects([]evaluate.GroupEffects{{Group: podsID + 1, Effects: putsAt(11)}})
-	committed := write(2, 11)
-	committed.Committed = true
+	decidedElsewhere := group.Unapplied{Kind: group.KindDecision, Epoch: 2, Others: elsewhere}
+	committed, committedDecision := write(2, 11), decision(2, 11)
+	committed.Committed, committedDecision.Committed = true, true
+	piece := group.Unapplied{Kind: group.KindPiece}
 
 	for name, c := range map[string]struct {
 		core, pods stored
@@ -90,6 +95,9 @@ func TestFindAbandoned(t *testing.T) {
 		"a completed decision":              {core: stored{epoch: 2, decision: inPods(11)}, pods: logOf(completion(2, 50, 11), write(2, 12))},
 		"a late completion in a log":        {core: logOf(decision(2, 11), write(2, 12)), pods: logOf(completion(3, 100, 11))},
 		"a late completion in a state":      {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{11}}},
+		"a decision after a committed one":  {core: logOf(committedDecision, decision(2, 12)), pods: logOf(completion(2, 100, 11))},
+		"a decision after a completed one":  {core: logOf(decision(2, 11), decision(2, 12)), pods: logOf(completion(2, 100, 11))},
+		"a decision after an applied one":   {core: logOf(decision(2, 12)), pods: stored{epoch: 2, completed: 50}},
 		"reused in a log":                   {core: logOf(write(3, 12)), pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
 		"reused by a logged decision":       {core: logOf(decision(3, 11)), pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
 		"reused by an applied decision":     {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
@@ -101,6 +109,13 @@ func TestFindAbandoned(t *testing.T) {
 		"a write after a late completion":   {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11), write(3, 12))},
 		"a later epoch in the same log":     {core: logOf(write(2, 11), write(3, 12)), pods: logOf()},
 		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
+
+		// In these cases, the next epoch has logged another decision at or below the index of an abandoned one.
+		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), want: [2]uint64{100, 0}},
+		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, want: [2]uint64{100, 0}},
+		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), want: [2]uint64{100, 0}},
+		"a piece replaced in a log":   {core: logOf(piece, decision(2, 11)), pods: logOf(completion(3, 100, 12)), want: [2]uint64{101, 0}},
+		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, want: [2]uint64{101, 0}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db, err := engine.Open(engine.Config{
@@ -108,9 +123,9 @@ func TestFindAbandoned(t *testing.T) {
 			})
 			require.NoError(t, err)
 			defer func() { require.NoError(t, db.Close()) }()
-			first, _, err := FindAbandoned(t.Context(), []StoredReplica{c.core.open(t, db, mvcc.CoreGroup), c.pods.open(t, db, podsID)})
+			found, err := FindAbandoned(t.Context(), []StoredReplica{c.core.open(t, db, mvcc.CoreGroup), c.pods.open(t, db, podsID)})
 			require.NoError(t, err)
-			require.Equal(t, c.want[:], first)
+			require.Equal(t, c.want[:], found.FirstAbandoned)
 		})
 	}
 }
