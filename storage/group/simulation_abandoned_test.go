@@ -12,7 +12,7 @@ type logPosition struct {
 	index, term uint64
 }
 
-// noteAbandoned records the entries that --force-new-cluster would discard, if it ran now on any member.
+// noteAbandoned records the entries that --force-new-cluster would find uncommitted, if it ran now on any member.
 func (c *cluster) noteAbandoned() {
 	for _, m := range c.members {
 		replicas, ok := m.storedReplicas()
@@ -21,14 +21,17 @@ func (c *cluster) noteAbandoned() {
 		}
 		found, err := sequencer.FindAbandoned(context.Background(), replicas)
 		must(err)
-		for g, index := range found.FirstAbandoned {
-			if index == 0 {
-				continue
+		note := func(g int, index uint64) {
+			if last, _ := m.logOf[g].LastIndex(); index > 0 && index <= last {
+				term, err := m.logOf[g].Term(index)
+				must(err)
+				c.truth.abandoned[logPosition{g, index, term}] = true
 			}
-			term, err := m.logOf[g].Term(index)
-			must(err)
-			c.truth.abandoned[logPosition{g, index, term}] = true
 		}
+		for g, index := range found.FirstAbandoned {
+			note(g, index)
+		}
+		note(0, found.MissingDecision)
 	}
 }
 

@@ -41,6 +41,11 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Another group is ahead of the core group. Refuse before any log is changed, so that the member can still rejoin
+	// its old cluster.
+	if found.MissingDecision > 0 {
+		return errHalfRestored
+	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	lastToKeep := func(i int) uint64 {
 		if abandoned[i] > 0 {
@@ -49,8 +54,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		last, _ := be.replicas[i].log.LastIndex()
 		return last
 	}
-	// Refuse if a group is ahead of the core group: it has applied a multi-group change that core's log does not
-	// contain yet. This happens if the group has received a snapshot that is newer than this member's replica of core.
+	// A group must not have applied a multi-group change whose decision would be discarded.
 	for _, r := range be.replicas {
 		if r.store.Applied().Completed > lastToKeep(0) {
 			return errHalfRestored

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -27,6 +26,9 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in any state or log.
 	NewestEpoch uint64
+	// MissingDecision is the lowest ID of a decision that another group has received and core's log lacks, or 0. Any
+	// entries that core's log has from that index on were never committed.
+	MissingDecision uint64
 	// Unverified is set if a decision in core's log might be abandoned, and a compaction has removed the evidence.
 	Unverified bool
 }
@@ -40,7 +42,7 @@ type Findings struct {
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
-		coreCommitted: replicas[0].Store.Applied().Index, parts: map[partID]loggedPart{}, replaced: math.MaxUint64,
+		coreCommitted: replicas[0].Store.Applied().Index, parts: map[partID]loggedPart{},
 	}
 	id, others, err := replicas[0].Store.Decision()
 	if err != nil {
@@ -91,13 +93,10 @@ type survey struct {
 	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
 	// decision, and the unapplied completions.
 	decidedBy map[int64]uint64
-	// coreCommitted is an index up to which core's log is known to be committed. No decision above it is.
+	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
 	// parts holds the parts of the decisions above coreCommitted.
 	parts map[partID]loggedPart
-	// replaced is the lowest ID of a completion whose decision is not in core's log. The cluster has committed that
-	// decision at this index. So the entries that this member has from this index on were never committed.
-	replaced uint64
 }
 
 // partID identifies a decision's effects on one group other than core.
@@ -127,8 +126,8 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 
 // noteMismatch records that a completion matches no part in s.parts.
 func (s *survey) noteMismatch(id uint64) {
-	if id > s.coreCommitted {
-		s.replaced = min(s.replaced, id)
+	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
+		s.MissingDecision = id
 	}
 }
 
@@ -220,9 +219,6 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 
 // isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
-	if isDecision := len(w.byGroup) > 1; isDecision && w.index >= s.replaced {
-		return true, nil
-	}
 	highest := w.revisions[len(w.revisions)-1]
 	// Had w been committed, a newer epoch would have begun above w's revisions, and only after completing w.
 	for _, first := range s.firstWrites {

@@ -85,6 +85,8 @@ func TestFindAbandoned(t *testing.T) {
 		core, pods stored
 		// want holds the first abandoned index in core and in pods.
 		want [2]uint64
+		// missing is the expected Findings.MissingDecision.
+		missing uint64
 	}{
 		"one epoch":                         {core: logOf(write(2, 11)), pods: logOf(write(2, 10), write(2, 12))},
 		"a newer epoch in a log":            {core: logOf(write(3, 13)), pods: logOf(write(2, 10), write(2, 12))},
@@ -103,7 +105,7 @@ func TestFindAbandoned(t *testing.T) {
 		"reused by an applied decision":     {core: stored{epoch: 3, decision: inPods(11)}, pods: logOf(write(2, 10), write(2, 12)), want: [2]uint64{0, 101}},
 		"reused in a state":                 {core: stored{epoch: 3, revisions: []int64{12}}, pods: logOf(write(2, 10), write(2, 11, 12)), want: [2]uint64{0, 101}},
 		"reused by a decision elsewhere":    {core: stored{epoch: 3, decision: elsewhere}, pods: logOf(write(2, 10), write(2, 11)), want: [2]uint64{0, 101}},
-		"reused by a completion":            {core: logOf(write(2, 10), write(2, 11)), pods: logOf(completion(3, 200, 11)), want: [2]uint64{101, 0}},
+		"reused by a completion":            {core: logOf(write(2, 10), write(2, 11)), pods: logOf(completion(3, 200, 11)), want: [2]uint64{101, 0}, missing: 200},
 		"a decision that is passed over":    {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{12}}, want: [2]uint64{101, 0}},
 		"a decision that a log passes over": {core: logOf(write(2, 10), decision(2, 11)), pods: logOf(write(3, 12)), want: [2]uint64{101, 0}},
 		"a write after a late completion":   {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11), write(3, 12))},
@@ -111,11 +113,11 @@ func TestFindAbandoned(t *testing.T) {
 		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
 
 		// In these cases, the next epoch has logged another decision at or below the index of an abandoned one.
-		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), want: [2]uint64{100, 0}},
-		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, want: [2]uint64{100, 0}},
-		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), want: [2]uint64{100, 0}},
-		"a piece replaced in a log":   {core: logOf(piece, decision(2, 11)), pods: logOf(completion(3, 100, 12)), want: [2]uint64{101, 0}},
-		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, want: [2]uint64{101, 0}},
+		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), missing: 100},
+		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
+		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), missing: 100},
+		"a piece replaced in a log":   {core: logOf(piece, decision(2, 11)), pods: logOf(completion(3, 100, 12)), missing: 100},
+		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db, err := engine.Open(engine.Config{
@@ -126,6 +128,7 @@ func TestFindAbandoned(t *testing.T) {
 			found, err := FindAbandoned(t.Context(), []StoredReplica{c.core.open(t, db, mvcc.CoreGroup), c.pods.open(t, db, podsID)})
 			require.NoError(t, err)
 			require.Equal(t, c.want[:], found.FirstAbandoned)
+			require.Equal(t, c.missing, found.MissingDecision)
 		})
 	}
 }
