@@ -1,6 +1,7 @@
 package backupclient
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"log/slog"
 	"testing"
@@ -19,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// fakeMember serves a backup of one empty file.
+// fakeMember serves a backup of one empty file, and change sets that advance by one revision.
 type fakeMember struct {
 	backuppb.UnimplementedBackupServer
 	head *backuppb.Head
@@ -39,13 +40,29 @@ func (m fakeMember) Create(stream backuppb.Backup_CreateServer) error {
 	return err
 }
 
-// serve serves m until the test ends, and returns its endpoint.
-func (m fakeMember) serve(t *testing.T) string {
+func (fakeMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_ChangesServer) error {
+	var set bytes.Buffer
+	head := backup.ChangesHead{Time: clock.Real{}.Now()}
+	head.After.Revision, head.To.Revision = r.After.Revision, r.After.Revision+1
+	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
+	if err == nil {
+		err = w.Finish()
+	}
+	for _, msg := range []*backuppb.ChangesResponse{{Source: &backuppb.Head{}}, {Chunk: set.Bytes()}} {
+		if err == nil {
+			err = stream.Send(msg)
+		}
+	}
+	return err
+}
+
+// serve runs a gRPC service until the test ends, and returns its endpoint.
+func serve(t *testing.T, desc *grpc.ServiceDesc, service any) string {
 	t.Helper()
 	listener, err := ports.Listen()
 	require.NoError(t, err)
 	server := grpc.NewServer()
-	backuppb.RegisterBackupServer(server, m)
+	server.RegisterService(desc, service)
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(server.Stop)
 	return listener.Addr().String()
@@ -69,10 +86,10 @@ func TestUnconfirmedBackup(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
 	for _, unconfirmed := range []bool{false, true} {
-		f := followerOf(t, fakeMember{head: &backuppb.Head{
+		f := followerOf(t, serve(t, &backuppb.Backup_ServiceDesc, fakeMember{head: &backuppb.Head{
 			Revision: 1, Mark: &backuppb.Mark{Revision: 1}, Routes: routes.String(), Files: 1,
 			Unconfirmed: unconfirmed,
-		}}.serve(t))
+		}}))
 		require.NoError(t, f.backUp(t.Context(), clock.Real{}.Now()))
 		require.Equal(t, !unconfirmed, f.HasCaughtUp())
 	}

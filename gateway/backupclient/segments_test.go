@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
@@ -33,7 +34,7 @@ func TestLastSegmentFails(t *testing.T) {
 
 // The follower's member freezes just before a shutdown. Another member must provide the last segment.
 func TestLastSegmentWithFrozenMember(t *testing.T) {
-	healthy := fakeMember{}.serve(t)
+	healthy := serve(t, &backuppb.Backup_ServiceDesc, fakeMember{})
 	synctest.Test(t, func(t *testing.T) {
 		f, line := followerOf(t, healthy), backup.LineName("")
 		f.next = &position{line, backup.Mark{Revision: 1}}
