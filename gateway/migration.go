@@ -80,7 +80,17 @@ type migrations struct {
 	finished *migration
 }
 
-func loadMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
+// localMigrations reads this member's copy of the migration records, which may be stale.
+func localMigrations(store Store) (migrations, error) {
+	return decodeMigrations(store.Records(member.MirrorTable))
+}
+
+// currentMigrations reads the migration records linearizably.
+func currentMigrations(ctx context.Context, store Store) (migrations, error) {
+	return decodeMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
+}
+
+func decodeMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
 	m := migrations{version: version}
 	for name, to := range map[string]**migration{member.MirrorOn: &m.running, finishedRow: &m.finished} {
 		if row, ok := rows[name]; ok && err == nil {
@@ -93,7 +103,7 @@ func loadMigrations(version int64, rows map[string][]byte, err error) (migration
 
 // migratingError returns the error for a write during a migration.
 func migratingError(store Store) error {
-	m, err := loadMigrations(store.Records(member.MirrorTable))
+	m, err := localMigrations(store)
 	if err != nil || m.running == nil {
 		return toGRPC(evaluate.ErrMirroring)
 	}
@@ -104,7 +114,7 @@ func migratingError(store Store) error {
 
 // checkNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
 func checkNotMigrating(ctx context.Context, store Store) error {
-	m, err := loadMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
+	m, err := currentMigrations(ctx, store)
 	if err == nil && m.running != nil {
 		err = migratingError(store)
 	}
@@ -137,7 +147,7 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	for {
-		m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
+		m, err := currentMigrations(ctx, s.store)
 		if err == nil {
 			err = fn(ctx, m)
 		}
@@ -250,7 +260,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	m, err := loadMigrations(s.store.LinearizableRecords(ctx, member.MirrorTable))
+	m, err := currentMigrations(ctx, s.store)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -303,7 +313,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 		if err != nil {
 			return err
 		}
-		m, err := loadMigrations(s.store.Records(member.MirrorTable))
+		m, err := localMigrations(s.store)
 		if err == nil {
 			err = m.checkSource(clusterID)
 		}
