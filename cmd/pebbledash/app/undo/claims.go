@@ -16,6 +16,12 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
+// These are the risks of restoring a workload that creates its own claims. The second replaces the first.
+const (
+	riskMaybeEmptyClaims = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
+	riskEmptyClaims      = "it will create new volume claims, without the old data"
+)
+
 // claimUsers indexes the steps whose objects use or create PersistentVolumeClaims.
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
@@ -43,7 +49,7 @@ func (p *Plan) claimUsers() claimUsers {
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // A narrow selection might leave out the StatefulSet's claims.
-				s.Risk = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
+				s.addRisk(riskMaybeEmptyClaims)
 			}
 		}
 	}
@@ -98,7 +104,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 				maker.needs = append(maker.needs, s)
 			case s.Action != Refuse || s.isBound:
 			case errors.Is(s.refusal, errDiskErased) || maker.specificity == ByName:
-				maker.Risk = "it will create new volume claims, without the old data"
+				maker.Risk = strings.Replace(maker.Risk, riskMaybeEmptyClaims, riskEmptyClaims, 1)
+				maker.addRisk(riskEmptyClaims)
 			default:
 				maker.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; to restore this workload "+
 					"anyway, name it on the command line", s.Name))
@@ -162,7 +169,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		s.refuse(err)
 	case s.specificity == ByName:
 		unstructured.RemoveNestedField(s.After.Object, "spec", "volumeName")
-		s.Reason, s.Risk = err.Error(), "the claim gets a different volume, without the old data"
+		s.Reason = err.Error()
+		s.addRisk("the claim gets a different volume, without the old data")
 	default:
 		s.refuse(fmt.Errorf("%w; to get a new, empty volume, name the claim on the command line; "+
 			"to reuse the old disk, name the volume too, and choose a moment at which it existed", err))

@@ -200,7 +200,7 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 		s.skip(Refuse, fmt.Sprintf("%s is being deleted", ref))
 	case ref.Resource != namespaces || !liveParent.GetCreationTimestamp().After(s.old.GetCreationTimestamp().Time):
 	case p.owners(liveParent).names(true) != fieldManager:
-		s.Risk = cmp.Or(s.Risk, "its namespace was recreated, so users of the new namespace can read this object")
+		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
 		// An earlier undo recreated the namespace, but was interrupted before it restored this PersistentVolumeClaim.
 		// Restore the claim now, even if no other step needs it.
