@@ -100,7 +100,7 @@ func newMember(cfg Config) *Member {
 		env: e, backend: m.backend, network: m.network, seq: m.seq, membership: m.membership, records: m.records,
 		writes: m.writes, reconfig: m.reconfig,
 	}
-	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq}
+	m.transport = &raftTransport{env: e, backend: m.backend, network: m.network, seq: m.seq, records: m.records}
 	m.truncator = &truncator{env: e, backend: m.backend, network: m.network}
 	m.tombstones = &tombstoneWriter{env: e, backend: m.backend, due: make(chan struct{}, 1)}
 	m.history = &keyHistory{env: e, backend: m.backend, reads: m.reads, records: m.records}

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -17,6 +19,9 @@ import (
 
 // snapshotChunk is the approximate size of a snapshot's chunks.
 const snapshotChunk = 512 << 10
+
+var errCorruptSource = errors.New("member: a CORRUPT alarm names this member, so it does not copy its data to others; " +
+	"move the leadership to a healthy member (etcdctl move-leader)")
 
 // SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
 // failure, raft requests another snapshot.
@@ -55,6 +60,9 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 
 // streamSnapshot sends the current state of r as a snapshot.
 func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *raftpb.Message, l *laggard) error {
+	if err := rt.checkNotCorrupt(); err != nil {
+		return err
+	}
 	export, err := r.store.Export(snapshotChunk)
 	if err != nil {
 		return err
@@ -78,7 +86,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 		rt.cfg.Logger.Info("sending a snapshot", "group", r.name, "to", FormatID(msg.GetTo()), "index", applied.Index)
 	}
 	return rt.network.peers.SendSnapshot(ctx, msg.GetTo(), header, func() ([]byte, error) {
-		if err := rt.checkStillUseful(r, l); err != nil {
+		if err := cmp.Or(rt.checkStillUseful(r, l), rt.checkNotCorrupt()); err != nil {
 			return nil, err
 		}
 		return export.Next()
@@ -124,6 +132,16 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 		return errLogReleased
 	}
 	return nil
+}
+
+// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A snapshot would copy the damage to a
+// healthy member, and the two could then outvote a third in a comparison.
+func (rt *raftTransport) checkNotCorrupt() error {
+	_, rows, err := rt.records.get(alarm.Table)
+	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.id.MemberID}.Row()]; isNamed {
+		return errCorruptSource
+	}
+	return err
 }
 
 // encodedSnapshotSize returns an encoded estimate of a snapshot's size. The estimate errs on the low side. It

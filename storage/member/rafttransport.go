@@ -13,6 +13,7 @@ type raftTransport struct {
 	backend *backend
 	network *network
 	seq     *sequencerLink
+	records *records
 
 	longMessages longMessages
 }

@@ -17,6 +17,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -195,6 +196,27 @@ func TestHeldLogIsBounded(t *testing.T) {
 	open()
 	l.lags.ready()
 	l.same()
+}
+
+// A leader that a CORRUPT alarm names must not copy its data to another member. A healthy leader must do so.
+func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
+	l := newLagging(t, func(fs engine.FS) engine.FS { return fs }, nil)
+	corrupt := l.leader()
+	healthy := l.nodes[1-slices.Index(l.nodes, corrupt)]
+	_, err := corrupt.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
+		{Key: alarm.Alarm{Kind: alarm.Corrupt, Member: corrupt.id()}.Row(), Value: []byte{}},
+		{Key: alarm.Alarm{Kind: alarm.Corrupt}.Row(), Value: []byte{}}, // This alarm blames no member.
+	})
+	require.NoError(t, err)
+	require.NoError(t, l.lags.open())
+	l.eventually(func() bool {
+		return corrupt.log.count("could not send a snapshot; retrying with backoff")+l.lags.log.count("receiving a snapshot") > 0
+	}, "raft requests no snapshot")
+	require.Zero(t, corrupt.log.count("sending a snapshot"))
+	l.eventually(func() bool { return corrupt.MoveLeader(t.Context(), healthy.id()) == nil }, "the leadership does not move")
+	l.lags.ready()
+	require.Zero(t, corrupt.log.count("sending a snapshot"))
+	require.Positive(t, healthy.log.count("sending a snapshot"))
 }
 
 // farLogs pretends that a replica is more than MaxCatchUpBytes behind if its index is in [first, upTo]. Keeping
