@@ -72,8 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Add the start time to i, so that each run of callAt writes new values. kube-apiserver would skip a write that
-		// changes nothing.
+		// Add the start time to i, so that each run of callAt writes new values. If a value stayed the same,
+		// kube-apiserver would not write it to the store.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}

@@ -81,8 +81,8 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest searches for the largest n for which ok is true, by doubling and then bisecting. It
-// returns 0 if ok(first) is false.
+// largest searches for the largest n for which ok is true. It doubles n, starting at first, until ok is false or n
+// would exceed most. If ok was false, it then bisects the given number of times. It returns 0 if ok(first) is false.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {

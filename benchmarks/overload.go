@@ -67,8 +67,8 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The overload must cover all of the nodes' lease renewals. So the overloading clients start before the nodes, and
-	// keep running for slack after the nodes stop.
+	// The store must be overloaded for as long as the simulated nodes renew their leases. So the overloading clients
+	// start before the nodes, and stop after them.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))

@@ -71,8 +71,8 @@ type plan struct {
 	// find, if set, makes the "mix" mode search for the largest cluster whose latency stays within mixLimit. The
 	// search starts at the size nodes[0].
 	find bool
-	// overrides, if set, measures each server a second time, with a separate address for each of events, leases and
-	// pods (ownGroups).
+	// overrides, if set, measures each server a second time. In that run, events, leases and pods (ownGroups) each have
+	// their own address, as with kube-apiserver's --etcd-servers-overrides.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -180,7 +180,8 @@ func parse(args []string) (p *plan, name string, err error) {
 	return p, name, nil
 }
 
-// checkModeFlags checks the flags that only some modes use. A mode uses such a flag if it has a default for it.
+// checkModeFlags checks the flags that only some modes use. Such a flag applies to a mode only if the mode's defaults
+// give the flag a value.
 func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 	for _, f := range []struct {
 		name      string

@@ -16,8 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls
-// go through admit. RangeStream goes through admitStream, because only its handler sees the request.
+// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls go through
+// admitter.admit. RangeStream goes through admitter.admitStream, because the request of a streaming call is not known
+// until its handler runs.
 type admitter struct {
 	// limiter is nil if there are no limits.
 	limiter   *admission.Limiter
@@ -29,7 +30,8 @@ type admitter struct {
 }
 
 // admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
-// handler returns, except that a long list keeps them until its answer is sent.
+// handler returns. The exception is a long list (see [admission.Visit.IsLongList]), which keeps them until its answer
+// is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.limiter == nil {
 		return handler(ctx, req)
@@ -165,8 +167,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 // waitForProcessor blocks until a long list request may use the CPU. Only a limited number of long lists run at once
 // (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for a quorum before it calls AcquireProcessor. Otherwise, during a loss of quorum, it
-	// would occupy one of the few CPU slots that long lists share, and block serializable lists.
+	// A linearizable list first waits for a quorum (ReadIndex), and only then takes a processor. Otherwise, during a
+	// loss of quorum, such lists would hold all the processors for long lists, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

@@ -174,8 +174,8 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 // follow counts the events on a watch stream until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
-	// Start counting at a random offset. If all streams started at 0, a run with fewer than sampleInterval events
-	// per stream would yield no samples.
+	// The latency of every sampleInterval-th event is measured. Start counting at a random offset: if all streams
+	// started at 0, a run with fewer than sampleInterval events per stream would measure none.
 	seen := rand.Int64N(r.sampleInterval)
 	for {
 		if err := stream.RecvMsg(&m); err != nil {

@@ -35,8 +35,7 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the request durations that the SLOs apply to (see sliHistogram). It has the same keys as
-	// the requests field.
+	// promised holds the request durations that the SLOs apply to (see sliHistogram), by kind of request.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -135,8 +134,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running until the steady phase is over, but for at least a quarter of
-		// that phase's length.
+		// The operation has ended. Keep the load running until the steady phase is over, and in any case for another
+		// quarter of that phase's length.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

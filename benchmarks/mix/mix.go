@@ -439,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. The transaction above succeeds only once on each server, so no
-		// server is compacted twice.
+		// Several addresses may lead to the same server. The transaction above creates a key, and fails if that key
+		// exists. So no server is compacted twice.
 		if !t.Succeeded {
 			continue
 		}

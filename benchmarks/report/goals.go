@@ -23,8 +23,9 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against selects the baseline. If it is set, the baseline is the row with this name, measured on Peer. If it is
-	// empty, the baseline is Row, measured on the last server of the run (record.File.Last).
+	// Against selects the baseline. If Against is empty, Peer is compared with the last server of the run
+	// (record.File.Last), in the same row. Otherwise Against names another row, and Peer is compared with its own
+	// result in that row.
 	Against string
 }
 

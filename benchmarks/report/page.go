@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page. It has one chart per metric. Each chart shows the rows of all sheets in the section.
+// section is a part of the page. It has one chart per metric. Each chart shows the rows of all the result tables that
+// section.sheets names.
 type section struct {
 	title, text string
 	sheets      []string

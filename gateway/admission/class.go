@@ -68,8 +68,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver grants a new, short lease each time it renews its entry in masterleases. The request has no
-		// key, so recognize it by its TTL.
+		// Each time kube-apiserver renews its own key under masterleases/, it first requests a new, short lease. That
+		// request has no key, so recognize it by its TTL.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}

@@ -41,9 +41,9 @@
 //
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are separate
 // because one list takes as long as thousands of single reads. Exempt requests are health checks, and requests that an
-// operator needs in an emergency. Once the quota is reached, requests that free space are exempt too. Watches, lease
-// keep-alives and snapshots are long-lived: they are exempt here, and their handlers limit their number. Traffic
-// between members uses other listeners.
+// operator needs in an emergency. Once the storage quota is reached, requests that free space are exempt too. Watches,
+// lease keep-alives and snapshots are long-lived: they are exempt here, and their handlers limit their number. Traffic
+// between members uses other listeners, and does not pass through this package.
 //
 // Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password. So the
 // passwords class always has a limit, regardless of the flags.
@@ -54,9 +54,9 @@
 // # Processors
 //
 // Seats limit memory use and the length of the disk's queue, but not CPU time: Go's scheduler does not distinguish
-// classes. So long lists are limited to half of the processors, with a minimum of one ([Visit.AcquireProcessor]), and
-// they yield periodically. On machines with few processors, cmd/pebbledash/app doubles GOMAXPROCS, so that the kernel's
-// scheduler helps to share the CPU.
+// classes. So long lists (lists that take more than one seat) share half of the processors, with a minimum of one
+// ([Visit.AcquireProcessor]). They also yield periodically. On machines with few processors, cmd/pebbledash/app doubles
+// GOMAXPROCS, so that the kernel's scheduler helps to share the CPU.
 //
 // One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,
 // and did not make lease renewals measurably faster.

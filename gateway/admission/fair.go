@@ -19,8 +19,8 @@ const (
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
 	// maxDurationEstimate caps the estimated duration of a request (fairQueues.guess). A queue is charged this estimate
-	// when one of its requests starts, and the charge is corrected when the request ends. After a stall the estimate is
-	// far too high, so without the cap it would delay the queue's next requests.
+	// when one of its requests starts, and a higher charge delays the queue's next requests. After a stall the estimate
+	// is far too high, and the charge is not corrected until the request ends.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -69,8 +69,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual clock. Dispatching a request advances it to queue.start of that request's queue, or to latest
-	// if no other request is waiting.
+	// now is the virtual clock. When a request is dispatched, the clock advances to the start time of the request's
+	// queue. If no other request is waiting, the clock advances to fairQueues.latest instead.
 	now time.Duration
 	// latest is an upper bound on queue.start for all queues.
 	latest time.Duration

@@ -113,15 +113,15 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is a hash of resource and client. It selects the queues in which the request can wait. resource and client
-	// themselves are kept for the debug page.
+	// flow is a hash of the request's resource and client. It selects the queues in which the request can wait. The
+	// next two fields keep the unhashed values for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. It returns admitted if the request was queued, even if
-// the request must still wait for its seats. If a limit is exceeded, it refuses the request and returns the reason.
+// enqueue queues a request, and adds its size to waitingBytes. The result [admitted] means only that the request was
+// queued: it may still have to wait for its seats. Any other result names the limit that made the gate refuse it.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the key's whole collection. A failure here does not invalidate a proven author
-	// (certainMatch), so err is checked only after the matching.
+	// Also find the requests for the whole collection, such as a deletecollection. Do not check err yet: even if this
+	// lookup fails, the requests found above may contain a proven author (certainMatch).
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -184,8 +184,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// r may be the author even though its field manager does not match. A write that only removes fields adds no
-		// managedFields entry, and the client may have forged the existing entries.
+		// r's field manager did not set the changed fields, according to managedFields. r may still be the author if the
+		// change only removes fields: such a write adds no entry, and the client may have forged the existing entries.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}

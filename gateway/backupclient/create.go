@@ -119,12 +119,12 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// An error is fatal only for a [Follower], the only caller that sets c.onBegin. "backup create" falls back to a
-	// full backup instead.
+	// Only a [Follower] sets c.onBegin. For other callers no error is fatal: they fall back to a full backup. A Follower
+	// falls back only if the cluster's history has diverged from the repository's.
 	//
-	// The RPC fails if the member has no quorum, is a learner or runs an older version. Such a member can still send a
-	// full backup. But the repository would record that backup as the start of a separate history, a new [backup.Line].
-	// A Follower must start a new Line only if the cluster's history has really diverged.
+	// The RPC also fails if the member has no quorum, is a learner or runs an older version. Such a member could still
+	// send a full backup. But that backup would start a new [backup.Line], as if the cluster's history had diverged.
+	// A Follower must avoid that, so it treats these errors as fatal.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 

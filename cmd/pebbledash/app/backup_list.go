@@ -54,8 +54,8 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, unless it ends a gap at the end of its
-	// [backup.Line].
+	// To is the end of the period or gap. This point can be restored, unless this is a gap at the very end of its
+	// [backup.Line] (one continuous history of the cluster).
 	To backup.Point `json:"to"`
 }
 

@@ -208,7 +208,7 @@ func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets
 }
 
 // readConfig sets the flags of o from the configuration file at path.
-// REQUIRES: o has added its flags to the flag set.
+// REQUIRES: the flag set contains all flags of o.
 func readConfig(o *options.Options, flags *pflag.FlagSet, path string) (warnings []string, err error) {
 	data, err := os.ReadFile(path)
 	if err != nil {

@@ -24,8 +24,8 @@ const (
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the garbage collector must stay below calmRate and calmMarking before the headroom shrinks.
 	calmTime = 5 * time.Second
-	// These rates are in collections per second. If the rate exceeds busyRate, the headroom grows. If the rate is
-	// below calmRate, the headroom may shrink.
+	// busyRate and calmRate are thresholds, in collections per second. The headroom grows if the GC runs more often
+	// than busyRate. It can shrink only if the GC runs less often than calmRate.
 	busyRate, calmRate = 4.0, 1.0
 	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
 	// headroom grows if the work exceeds busyMarking. It can shrink only if the work is below calmMarking.

@@ -35,8 +35,8 @@ func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// An unknown resource may still be valid, because an aggregated API server may serve it. So reject the
-		// resource only if the history has none of its objects.
+		// A resource that is neither built in nor defined by a CRD may still exist in an aggregated API server. So
+		// reject the resource only if the history has none of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {

@@ -145,8 +145,8 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Keep a caller's own "msg" and "time" attributes. The record from textLogHandler.Handle has no message
-				// and no time. So the built-in "msg" is always empty, and there is no built-in "time" to drop.
+				// Recognize the built-in message by its empty value, so that a caller's own "msg" attribute is kept.
+				// textLogHandler.Handle passes a record with no message and no time, so there is no "time" to drop.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore a broken pipe only if it comes from the output, rather than from a connection to a server. Flush tells the
-	// two apart, because it returns any earlier error from writing the output.
+	// Ignore a broken pipe only if it comes from the output, rather than from a connection to a server. If any write to
+	// the output has failed, Flush returns that error again. So flushErr tells the two cases apart.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -34,9 +34,9 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread awake. If the monitor sleeps, a log sync
-// wakes it, and it then polls every 20 µs. If it never sleeps, it backs off to one poll every 10 ms. See package
-// sysmon.
+// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake. A monitor that stays awake
+// slows down to one poll every 10 ms. A monitor that sleeps is woken by the next sync of the raft log, and then polls
+// every 20 µs. See package sysmon.
 func (j *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		j.background.Go(func() { sysmon.KeepAwake(j.lifetime, j.env.Clock, j.member.Revision) })
@@ -73,9 +73,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the number of memtables, each of size --memtable-mib, for which memory is reserved. Two are for the
-	// state database; if it needs more, their memory comes out of the block cache. Four are for the raft log, in case
-	// it is still stored in Pebble (the older format).
+	// memTables is the number of memtables for which memory is reserved. Each has the size --memtable-mib. Two are for
+	// the state database, which takes any further memtables out of the block cache's memory. Four are for the raft log,
+	// in case the log is still stored in Pebble (the older format).
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

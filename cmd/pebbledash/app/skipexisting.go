@@ -17,8 +17,8 @@ import (
 // --skip-existing restores into a staging directory, whose name is --data-dir plus restoringSuffix.
 const restoringSuffix = ".restoring"
 
-// addSkipExisting adds --skip-existing to a restore command. The flag makes the command safe to run before every
-// start of a member.
+// addSkipExisting adds --skip-existing to a restore command. With the flag, the command does nothing if the data
+// directory already holds a member. So it is safe to run before every start of the member.
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,

@@ -44,8 +44,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// Each record becomes a voter, but this member can run as only one of them. The other voter would
-					// never start.
+					// Two records point to this member. Each record becomes a voter, but this member can run as only one
+					// of them. The other voter would never start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
 				}
@@ -91,8 +91,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// The resolver also tries the domains in its search list, and the error may come from one of them. So repeat
-		// the failed lookup in the domain where the other lookup succeeded.
+		// One service's lookup failed, but the other found records. The error may come from an unrelated domain in the
+		// resolver's search list. So repeat the failed lookup in the domain that had the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)

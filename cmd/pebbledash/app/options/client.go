@@ -146,8 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// If MinTime is 0, etcd uses gRPC's default of five minutes. That is too long for kube-apiserver, which pings
-	// twice a minute. Use our own default instead, so that existing configurations keep working.
+	// Unlike etcd, do not replace a MinTime of 0 with gRPC's default of five minutes. kube-apiserver pings twice a
+	// minute, so it would be disconnected for pinging too often.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

@@ -60,8 +60,8 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// In etcd, the transport-security sections have no key for a CRL. Users instead set the CRL through these
-			// keys, which are the Go field names in etcd's embed.Config.
+			// In etcd, the transport-security sections have no key for a certificate revocation list (CRL). Users set it
+			// through the next two sections instead, which are named after Go fields of etcd's embed.Config.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},

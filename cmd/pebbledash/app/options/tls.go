@@ -194,8 +194,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Peers are verified against the system's CAs. If --discovery-srv is set, a peer's certificate must name the
-		// SRV domain instead of the peer's host, as in etcd.
+		// Without a CA file, peers are verified against the system's CAs. If --discovery-srv is set, a peer's
+		// certificate must then name the SRV domain instead of the peer's host, as in etcd.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

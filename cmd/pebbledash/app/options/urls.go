@@ -61,8 +61,8 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost replaces localhost with the given host. As in etcd, it does so only if the advertised URL is
-// still the default, and the member listens on all addresses.
+// replaceLocalhost replaces localhost in the advertised URL with the given host. As in etcd, it does so only if that
+// URL still has its default value (standard), and the first listen URL has the address 0.0.0.0.
 func (us *URLs) replaceLocalhost(host string, listen URLs, standard string) {
 	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())

@@ -112,8 +112,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove this annotation to keep the volume reserved. Otherwise, if the intended claim binds elsewhere,
-			// Kubernetes offers the volume to any claim.
+			// The step reserves the volume for one claim. With this annotation, Kubernetes would offer the volume to any
+			// claim if the intended claim were bound to another volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())

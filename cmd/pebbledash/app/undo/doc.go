@@ -1,4 +1,5 @@
-// Package undo restores the user-declared objects of a Kubernetes cluster to their state at an earlier moment.
+// Package undo restores the objects of a Kubernetes cluster to their state at an earlier moment, the target moment. By
+// default it restores only "declared" objects and fields: those written by people or their tools, not by controllers.
 // The command "pebbledash history apply" uses it.
 //
 // A [Plan] is made and carried out in three stages:

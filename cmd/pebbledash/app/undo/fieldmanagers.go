@@ -124,8 +124,8 @@ func (all owners) names(wantTools bool) string {
 // tool such as kubectl counts as a person. The first rule that applies decides:
 //
 //   - If a manager owns one of the toolAnnotations, the result is true.
-//   - If fields outside metadata and status have managers, one of those managers must be a person.
-//   - If only metadata or status has managers, one of those managers must be a person.
+//   - If fields outside metadata and status have managers, the result is whether one of those managers is a person.
+//   - If only metadata or status has managers, the result is whether one of those managers is a person.
 //   - If obj has no managers, the result is true.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Leave out the owners of metadata and status. Otherwise a controller's object would count as written by a person
@@ -139,9 +139,9 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's own manager (fieldManager) from entries, and gives its fields to other managers. A
-// field goes to its first owner in preferred. If preferred has no owner for the field, it goes to its owners in
-// fallback. Any remaining field, such as a defaulted one, is left without a manager.
+// transferFields removes the undo's own manager (fieldManager) from entries, and gives its fields to other managers.
+// Each field goes to the first manager in the list preferred that owns it. If there is none, the field goes to all
+// managers in the list fallback that own it. Any remaining field, such as a defaulted one, is left without a manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

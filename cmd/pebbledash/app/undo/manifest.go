@@ -31,8 +31,8 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 
 // forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore these fields only if a person set them, because the control plane normally assigns them. For a Service,
-	// any field manager counts as a person, because an automatically assigned value has no manager.
+	// Restore these fields only if they were set explicitly, and not assigned by the control plane. For a pod, a person
+	// must own the field. For a Service, any owner is enough, because an assigned value has no field manager.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)

@@ -69,8 +69,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 // choose picks either the current or the old version of a whole field. If only controllers wrote the field,
 // choose returns the current version. Otherwise it returns the old version.
 func (m *merger) choose(path string, was, is field) field {
-	// The owner of a field is its last writer. Kubernetes records no writer for a removed field, so assume that the
-	// previous owner removed it.
+	// Find out which managers changed the field last. Normally these are its current owners. Kubernetes does not record
+	// which manager removed a field, so assume that its old owners did.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -98,8 +98,9 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. If sampleItem.Key is set, items are matched by the fields in
-// that key instead of by value. mergeLists returns false if either version is not a list or has duplicate items.
+// mergeLists merges two versions of a list item by item. sampleItem identifies an arbitrary item, and shows how to
+// match items: by the fields in sampleItem.Key if that is set, and otherwise by value. mergeLists returns false if
+// either version is not a list or has duplicate items.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

@@ -38,8 +38,8 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by label. It sees an object's labels from the time that the undo goes back to. If
-	// the object did not exist then, the selector sees its newest labels.
+	// Selector filters the objects by the labels that they had at the target moment. For an object that did not exist
+	// then, it uses the newest labels.
 	Selector labels.Selector
 	// Managers holds name patterns of field managers that write on behalf of people. It extends the default list.
 	Managers []string
@@ -156,8 +156,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Treat the newest stored version (c.Last) as the live object, but only if it can be compared with the old version
-	// (c.Was). Both must have the same API version. Decoding must also lose the same parts of each (see
+	// The newest stored version (c.Last) stands in for the live object, but only if it is comparable with the old one
+	// (c.Was). They are comparable if they have the same API version, and if decoding drops the same parts of both (see
 	// [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
@@ -186,8 +186,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 }
 
 // applyRules decides whether to skip the step s. It skips an object that a rule excludes (see ruleFor), or that comes
-// from a controller rather than a person (see [owners.isDeclared]). A selection that is specific enough, such as one by
-// name, can override either reason. current is nil if the object was deleted.
+// from a controller rather than a person (see [owners.isDeclared]). The user can override most skips by selecting the
+// object more precisely, for example by name (see [Specificity]). current is nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -232,8 +232,8 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// An object that the user named is restored as a whole. Nodes are the exception, because many controllers keep
-	// state in them.
+	// Keep the current values of the fields that controllers own, unless the user selected the object by name. For a
+	// Node, always keep them, because many controllers store state in Nodes.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})

@@ -71,8 +71,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check its volume: %w", err)
 	}
-	// Read the claim after the volume. If another client has just restored the claim, the volume may be bound again,
-	// and reserving the volume would break that binding.
+	// Check that the claim is still missing, and do so after reading the volume. If another client has just restored
+	// the claim, the volume may be bound to it again. Reserving the volume would then break that binding.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether it exists again: %w", err)
