@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes is the size limit for encoding or copying a message inside a batch. A larger message would delay the
-// other calls in the batch.
+// maxAsyncBytes is the size of the largest message that is encoded or copied as part of a [callBatch]. A larger message
+// would delay the other calls in the batch.
 const maxAsyncBytes = 32 << 10
 
 // A callBatch starts several asyncCalls together. It holds calls that arrived in the same read from a connection, or
@@ -113,8 +113,8 @@ func (b *callBatch) start() {
 // writeListener receives the outcomes of asynchronous writes from the store.
 type writeListener struct{ server *Server }
 
-// Finished implements group.Listener. It answers the writes of one commit, and hands their seats to waiting calls.
-// It writes to each connection once, and does not block.
+// Finished implements group.Listener. It answers the writes of one commit, and hands their admission seats to waiting
+// calls. It sends all answers for a connection together, and does not block.
 func (l writeListener) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff

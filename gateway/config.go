@@ -30,8 +30,8 @@ type Config struct {
 
 	// MaxConcurrentStreams bounds the concurrent calls on one connection.
 	MaxConcurrentStreams uint32
-	// MaxConnections bounds the connections of all listeners together. Further connections are closed at
-	// once. A single address may use three quarters of the limit.
+	// MaxConnections bounds the connections of all listeners together. Further connections are closed at once. A single
+	// client address may use three quarters of the limit.
 	MaxConnections int
 	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new
 	// connection replaces the oldest silent connection (pkg/entrance).
@@ -88,11 +88,11 @@ type Config struct {
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
 	// exists.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix. If it is set, reading a resource's root key (such as /registry/pods)
-	// makes the watches of that resource report their progress.
+	// Prefix is kube-apiserver's --etcd-prefix. If it is set, a linearizable read of a resource's root key (such as
+	// /registry/pods) makes the watches of that resource send a progress notification.
 	Prefix route.Prefix
-	// Authors, if set, returns the users who may have written v. prev is the previous version in the same answer; it
-	// may be nil, or belong to another key.
+	// Authors, if set, returns the users who may have written v. prev is the version that precedes v in the same answer
+	// of the History service. prev may be nil, or belong to another key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

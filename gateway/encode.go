@@ -110,8 +110,8 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Ask for the remaining bytes plus maxVarintFieldBytes. Otherwise, near the end of the list, the check above
-		// would find too little room and start another chunk for the last few bytes.
+		// Get a chunk for the remaining bytes plus maxVarintFieldBytes. Without this margin, the check above would find
+		// too little room and start another chunk for the list's last few bytes.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

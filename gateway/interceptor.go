@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Every call first passes through tap, before a goroutine is started for it. It then passes through
-// Server.unary (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
+// Every call first passes through Server.tap, before a goroutine is started for it. It then passes through Server.unary
+// (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
 
-// tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls
-// by client version. It runs on the connection's reader and must not block.
+// tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls by
+// client version. It runs on the goroutine that reads the connection, and must not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	m := s.metrics.methods[info.FullMethodName]
 	if m == nil {

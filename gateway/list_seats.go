@@ -25,8 +25,8 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because leave is reentrant. h.visit.Leave starts waiting requests. They may free
-	// this list's answer, which calls leave again.
+	// NB: a mutex would deadlock here, because leave can call itself: h.visit.Leave starts requests that were waiting,
+	// these may free this list's answer, and freeing the answer calls leave.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}

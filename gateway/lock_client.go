@@ -49,9 +49,9 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: the transaction uses ctx, so that it ends when the lock or election call ends. As in etcd, a cancelled
-	// call may then leave the caller's key in the queue of waiters. Removing that key later would be unsafe,
-	// because the key might by then belong to the caller's next attempt.
+	// NB: the transaction uses ctx, so cancelling the lock or election call also cancels the transaction. As in etcd,
+	// the caller's key may then stay in the queue of waiters. Removing that key later would be unsafe, because the key
+	// might by then belong to the caller's next attempt.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 

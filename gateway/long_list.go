@@ -21,9 +21,9 @@ import (
 // maxInMemoryBytes is sent while it is still being read from the store. Such an answer needs only a few buffers, and
 // its first keys reach the client early.
 //
-// A message begins with its length, so the store first measures the range without reading the values. The measured
-// length is a few bytes too high for each key. The server pads the message to that length with extra Count fields.
-// The padding is harmless, because protobuf keeps only the last value of a field.
+// A gRPC message begins with its length, so the store first measures the range. It does so without reading the values,
+// and may overestimate the length by a few bytes for each key. The server pads the message to that length with extra
+// Count fields. The padding is harmless, because protobuf keeps only the last value of a field.
 
 // maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory.
 const maxInMemoryBytes = 256 << 10
@@ -59,8 +59,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if the list exceeds grpcDefaultLimit, but might fit without its padding (see [appendPadding]).
-	// The sender then returns errPaddingExceedsLimit, and the caller sends the list in one piece.
+	// padded is set if the list exceeds grpcDefaultLimit with its padding, but might fit without it. In that case,
+	// longListSender.send sends nothing and returns errPaddingExceedsLimit.
 	padded bool
 }
 

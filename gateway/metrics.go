@@ -56,7 +56,7 @@ type methodMetrics struct {
 	request *requestSeconds
 	// readOnlyTxn measures the duration of read-only transactions, separately from other transactions.
 	readOnlyTxn *requestSeconds
-	// resources holds a counter for each resource, indexed by the resource's number. It is nil for a method
+	// resources holds a counter for each resource, indexed by its number in [route.Resources]. It is nil for a method
 	// whose requests have no keys.
 	resources []prometheus.Counter
 	routed    *route.Resources

@@ -22,7 +22,7 @@ const (
 	// of FollowConfig.Interval.
 	//
 	// An unscheduled backup is needed when a compaction leaves a gap in the segments (the changes stored between
-	// backups). Without the limit, a client that keeps compacting at the newest revision would cause a backup in every
+	// backups). Without minSpacing, a client that keeps compacting at the newest revision would cause a backup in every
 	// Interval.
 	minSpacing = 5
 )
@@ -203,8 +203,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	if p := to.Previous; p != nil {
 		// Take a full backup if the last full backup is older than FullEvery. Estimate its age as the sum of:
 		//   - the time from the last full backup to the previous backup, p;
-		//   - one interval, for the time since p;
-		//   - half an interval, for jitter.
+		//   - IncrementalEvery, for the time since p;
+		//   - half of IncrementalEvery, as a margin for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -74,8 +74,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its hash at the backup's revision. It returns nil if the request fails, or if a
-// restore could not reproduce the hash.
+// askHash asks the member for its hash at the backup's revision. It returns nil if the request fails, or if the hash is
+// for an older compacted revision than the backup's, because a restore could not reproduce such a hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash

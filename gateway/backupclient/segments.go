@@ -23,8 +23,8 @@ const (
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is how long one attempt of a stopping Follower to store its last segment may take.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is the number of such attempts. A frozen member can use up two: one on the open connection,
-	// and one if its endpoint is the next to try.
+	// lastSegmentAttempts is how many times a stopping Follower tries to store its last segment. A frozen member can
+	// use up two attempts: one on the open connection, and another if the Follower reconnects to the same member.
 	lastSegmentAttempts = 3
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute

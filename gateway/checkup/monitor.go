@@ -22,8 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// "backup follow" counts as running if changes are fetched at least minFetches times in five minutes. A single
-	// backup also fetches changes, but fewer times.
+	// "backup follow" counts as running if the member serves at least minFetches calls of Backup.Changes in five
+	// minutes. A one-off backup also makes such calls, but fewer.
 	minFetches = 5
 )
 

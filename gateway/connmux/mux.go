@@ -159,8 +159,8 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState must be installed as the HTTP server's ConnState hook. When an HTTP/2 connection closes, ConnState stops
-// counting it against the connection limit.
+// ConnState must be installed as the HTTP server's ConnState hook. When the HTTP server closes an HTTP/2 connection
+// (see Config.OnlyGRPC), ConnState stops counting that connection against the connection limit.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return

@@ -39,8 +39,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of selects the objects or keys whose changes are shown. It holds the text that the user entered, and is empty for
-	// all objects.
+	// The field Of holds the text with which the user selected objects or keys (see scopeOf). If the text is empty, the
+	// page shows the changes of all objects.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first

@@ -181,8 +181,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the number of keys counted in a folder between two checks of countTime. So the first fewKeys keys of
-	// each folder are counted even after the time is up.
+	// fewKeys is how many keys of a folder are counted before each check of countTime. The first fewKeys keys of each
+	// folder are therefore counted even after countTime has passed.
 	fewKeys = 250
 )
 

@@ -44,8 +44,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now". Use [console.parseStart] for the start of
-// a period.
+// momentOf parses a time or a revision. It returns the zero Moment for "now". For the start of a period use
+// [console.parseStart], because there the zero Moment means the beginning of the history.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -100,8 +100,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin fixes t at the revision that a history response reports (h.From), so that later reads see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never clear t.Lacks. Only a page's first read asks by time, so only it can detect that the history does not reach
-	// back that far. Later reads ask for the pinned revision.
+	// Never clear t.Lacks. Only a page's first read asks for the user's time, so only that read can detect that the
+	// history begins after that time. Later reads ask for the pinned revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -92,8 +92,8 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first implements First. It calls greet on each new connection. It also returns the endpoints that refused the call
-// because they are learners.
+// first makes one pass over the endpoints for [First]. On each new connection it calls greet (logIn or ping), and then
+// onConnect. learners lists the endpoints that refused a call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,

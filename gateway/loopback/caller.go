@@ -21,8 +21,8 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. For example, users.JSONHeader makes the server ignore a call's certificate. Without that key, the
-// clients of a JSON proxy would be authenticated by the proxy's own certificate.
+// authentication. For example, users.JSONHeader makes the server ignore a call's certificate. If that key were dropped,
+// the clients of a JSON proxy would be authenticated by the proxy's own certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
@@ -60,7 +60,7 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
 		// Restore only the caller's address, which admission needs to tell clients apart. Use the last address in the
-		// header, because the client can forge the earlier ones.
+		// header: grpc-gateway has appended that one, but the client can forge the earlier ones.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

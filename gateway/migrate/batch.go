@@ -28,8 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is how far beyond a revision that is too large the user should compact the source. The resulting
-	// [gap] then has enough revisions to spread the deletions over.
+	// spreadRevisions is used in the advice for errTooLarge: if revision r deletes too many keys for one batch, the
+	// user should compact the source at r+spreadRevisions. The migration can then spread the deletions over the
+	// revisions of the resulting [gap].
 	spreadRevisions = 100
 )
 

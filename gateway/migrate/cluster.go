@@ -99,8 +99,8 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 }
 
 const (
-	// connectLimit is the timeout for connecting to a URL, unless it is the last one to try. It is shorter than gRPC's
-	// default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
+	// connectLimit is the timeout for connecting to each URL except the last one tried. The timeout is shorter than
+	// gRPC's default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the attempt fails.
 	maxTimeouts = 6

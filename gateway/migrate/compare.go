@@ -41,9 +41,9 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// The mismatch may be harmless. An etcd restore with --bump-revision leaves a row without a key, and etcd
-		// includes that row in every later hash. No client can see the row, and the destination lacks it. So compute
-		// the source's hash again from a snapshot, in the way that the destination hashes its data.
+		// The mismatch may be harmless. An etcd restore with --bump-revision leaves a row without a key in bbolt, and
+		// etcd includes that row in every later hash. No client can see the row, and the destination lacks it. So
+		// compute the source's hash again from a snapshot, in the way that the destination hashes its data.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}

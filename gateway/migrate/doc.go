@@ -13,13 +13,13 @@
 //
 // The snapshot is the only file of a migration that survives a restart. It is kept until it has been replayed.
 //
-// The destination's revision shows how far the migration has come. After a restart, the migration continues
-// from that revision, and the destination skips changes that it already has (evaluate.Mirror). If the source
-// has compacted that revision, a newer snapshot fills the gap. Two migrations between the same two clusters may
-// run at once.
+// The destination's revision shows how far the migration has come. After a restart, the migration continues from that
+// revision, and the destination skips changes that it already has (evaluate.Mirror). If the source has compacted that
+// revision, the migration takes the missing changes from a newer snapshot (gap.go). Two migrations between the same two
+// clusters may run at once.
 //
-// All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at
-// a time. Report and Retrying are called on the goroutine of Run or Finish.
+// All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at a time. The
+// callbacks Config.Report and Config.Retrying are called on the goroutine of Run or Finish.
 //
 // # Files
 //

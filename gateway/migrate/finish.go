@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash that both clusters had at revision Compared. Compared can be lower than Revision, because leases
-	// can expire after the comparison.
+	// Hash is the hash that both clusters had at the revision FinishResult.Compared. That revision can be lower than
+	// the final one, because leases can expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int

@@ -37,8 +37,7 @@ type gap struct {
 	batch *batch
 	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. replan sets it to nil.
 	snapshotKeys map[string]int64
-	// toDelete lists the keys that still have to be deleted. They are deleted in batches of perRevision keys, one
-	// batch per revision.
+	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
 	perRevision int
 	// nextRev is the revision that the next deletions will get.
@@ -104,8 +103,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds generated deletions (see [gap]) to the batch, up to but not including the given revision. Call it before
-// adding that revision's changes.
+// advance adds to the batch the deletions (see [gap]) that are planned for revisions below the given revision. Call it
+// before adding that revision's changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {

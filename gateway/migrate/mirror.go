@@ -148,9 +148,9 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf returns the index of the destination URL for attempt n. The caller must reduce it modulo the number of
-// destination URLs. sources is the number of source URLs. The index shifts by one after each pass over the source URLs,
-// so that every pair of URLs is tried.
+// destinationOf returns the index of the destination URL for attempt n, given the number of source URLs. Each attempt
+// moves on to the next URL of both clusters. Each new pass over the source URLs starts one destination URL later, so
+// that every pair of URLs is tried. The caller must reduce the index modulo the number of destination URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -432,8 +432,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld takes m.head from the spool if more than pollInterval has passed since the given time. The source is
-// not polled while changes are being sent, so a destination that falls behind would otherwise seem to be in step.
+// refreshHeadIfOld advances m.head to the newest revision in the spool, if the given time is more than pollInterval
+// ago. Normally a poll of the source updates m.head, but there are no polls while changes are being sent. With a stale
+// m.head, a destination that falls behind would be reported as InStep.
 func (m *mirror) refreshHeadIfOld(since time.Time) {
 	if m.cfg.Clock.Since(since) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

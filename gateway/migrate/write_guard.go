@@ -12,7 +12,8 @@ import (
 )
 
 // A lease expiry at the source does not count as a client write, because leases keep expiring for an hour after the
-// last kube-apiserver has stopped. Missing an expiry is safe: the destination expires the same lease by itself.
+// last kube-apiserver has stopped. It is safe if an expiry is not mirrored: the destination expires the same lease by
+// itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {

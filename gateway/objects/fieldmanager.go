@@ -61,8 +61,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		}
 	}
 	// Keep only the entries that this write may have touched. A write updates the timestamp of its field manager's
-	// entry, so an entry older than since is from an earlier write. An entry without a timestamp stays, because a write
-	// to the scale subresource sets none.
+	// entry, so an entry that predates the time computed above is from an earlier write. Keep entries without a
+	// timestamp, because a write to the scale subresource sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

@@ -41,8 +41,8 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields lists the server-written fields that are specific to one kind. A manifest leaves them out too. The
-	// map's keys have the form "kind/API group".
+	// ownFields lists the server-written fields that are specific to one kind. A manifest leaves them out, like the
+	// fields in serverMade. The map's keys have the form "kind/API group".
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},

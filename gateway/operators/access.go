@@ -84,8 +84,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. It allows reads by the store's own users ([caller]). For reads
-// by anyone else it asks fallback, or denies them if fallback is nil.
+// readOnly returns an authorizer that denies all writes. It allows reads by the store's own users ([caller]). The
+// fallback authorizer decides on reads by anyone else. If fallback is nil, such reads are denied.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -192,8 +192,8 @@ func (c *counter) groupOf(key []byte) string {
 	return route.CoreName
 }
 
-// share returns the totals for a namespace or field manager, and adds them to shares if needed. It returns nil if name
-// is empty.
+// share returns the entry in shares for a namespace or field manager, creating the entry if needed. It returns nil if
+// name is empty.
 func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	if name == "" {
 		return nil

@@ -34,8 +34,8 @@ const (
 	kubeBurst = 400
 )
 
-// delegate returns a gate that authenticates and authorizes kube-apiserver's users. Until ctx is done, the gate
-// picks up changes to kube-apiserver's authentication settings.
+// delegate returns a [gate] that authenticates and authorizes kube-apiserver's users. Until ctx is done, the gate picks
+// up changes to kube-apiserver's authentication settings.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {

@@ -87,8 +87,8 @@ func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	return f
 }
 
-// End signals the follower, waits for it to exit, and returns its log. The test fails if the follower had already
-// exited, or has logged a secret.
+// End signals the "backup follow" process, waits for it to exit, and returns its log. The test fails if the process had
+// already exited, or has logged a secret.
 func (f *Follower) End(tb testing.TB, signal os.Signal) string {
 	tb.Helper()
 	require.NoError(tb, f.cmd.Process.Signal(signal))
@@ -128,8 +128,9 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 // WholeHistory is the flag that makes a member keep the history of all resources. CompareMoments needs it.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments picks n random moments within spans, and restores the repository at each. It compares the restored
-// keys with the history of the source cluster. It specifies the moments alternately by revision and by time.
+// CompareMoments picks n random moments within spans, and restores each moment from the repository. It compares the
+// restored keys with the history of the source cluster. The restores name their moment alternately by revision and by
+// time.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))

@@ -15,7 +15,7 @@
 //	checker_test.go   compares ledger, history and model
 //	verify_test.go    compares the restarted server with the model
 //	killhistory_test.go
-//	                  a member that is killed while it changes its history of freed versions
+//	                  kills a member while it changes its history (storage/history)
 //	judge_test.go     faulty histories that the checker must reject
 //	report_test.go    the summary at the end of a run
 //
@@ -35,20 +35,20 @@
 //     exactly its changes. A write that changed nothing made no revision.
 //  2. An unacknowledged write is applied once and completely, or not at all. It does not take effect
 //     after the first response that follows the restart.
-//  3. Revisions are dense and never used twice. One may be missing only if no client had seen
-//     it, or a later one, before a kill.
+//  3. Revisions are consecutive and never used twice. A revision may be missing only if, before a kill,
+//     no client had seen that revision or a later one.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It
-//     gets none at or below a revision that it has received as progress.
+//     gets no event at or below the revision of an earlier progress notification.
 //  6. History that is not compacted reads the same as it was before the kill:
 //     in ranges at old revisions, in a watch from the compacted revision, and in
 //     HashKV. Compactions are not undone.
 //  7. A granted lease exists until it is revoked or its TTL has passed.
 //     All its keys are then deleted in one revision.
 //  8. After the server has logged "ready", it returns no errors until the kill.
-//  9. After a response, a member never shows an older state. This holds for serializable
-//     reads and for new watches.
+//  9. Once a member has responded at a revision, it never shows an older state, not even to
+//     serializable reads or new watches.
 //
 // In a cluster, the clients use a single member, and all these rules apply to that member. The only exception
 // is a leader change, which may cause errors and missing revisions.

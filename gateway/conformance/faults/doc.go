@@ -38,18 +38,19 @@
 //
 // The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change
 // creates the next revision, and every response carries its revision. So the order of all answered requests is known.
-// Each written value contains the id of its request. So at the end, a watch from the first revision shows where the
-// unanswered requests took effect. The history is strictly serializable if
+// Each written value contains the id of its request. At the end, a watch from the first revision therefore shows at
+// which revisions the unanswered requests took effect. The history is strictly serializable if
 //
 //  1. each revision results from applying one whole request to the previous revision, and the
 //     request's response agrees with that result;
-//  2. each acknowledged change is alone at its revision, and any other change occurs at most once;
+//  2. each acknowledged change is alone at its revision, and an unacknowledged change occurs at most once;
 //  3. each read is correct at the revision in its header, or at the revision that it asked for;
 //  4. the order of revisions agrees with real time across all members, groups and watchers: if any client
 //     has seen a revision, a request that is sent later sees that revision or a newer one.
 //
-// The tests make rare states common. In some sessions, members keep so little of their logs that a member needs a
-// snapshot after even a short absence. With -short-logs, all sessions have such short logs.
+// The tests make rare states common. In some sessions (runs of a cluster under one fault), members keep so little of
+// their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
+// short logs.
 //
 // Some faults start an operation and then interrupt it. Their names begin with "in a". The operation is called a stage:
 // a restore, start, stop, membership change, compaction, snapshot or backup. An interruption that arrives while the
@@ -62,13 +63,13 @@
 // A killed member must remember the configuration that it last used. Three faults test this with an outage: they change
 // the membership and then kill all members. In some outages the oldest members are killed first, while the others keep
 // running for a while. Members restart in the order in which they were killed. Until a majority is up, only
-// serializable reads may be answered. Soon after that, writes must be answered too.
+// serializable reads may be answered. Soon after a majority is up, writes must be answered too.
 //
-// The load pauses during most membership changes. The commit index is written to disk with each new entry, so load
-// would hide a bug in which an idle member fails to write it. A session passes only if it has exercised the critical
-// case: at least one member was killed while the last membership change was in its log, but not yet in its state on
-// disk.
+// These three faults pause the load during most membership changes, to test that an idle member writes its commit index
+// to disk. Load would hide a missing write, because the commit index is also written with each new entry. Such a
+// session passes only if it has exercised the critical case: at least one member was killed while the last membership
+// change was in its log, but not yet in its state on disk.
 //
-// The judge checks the history in one pass. Independently, porcupine searches for an order of the same requests on its
-// own model. A search that times out is a failure too.
+// The checker in judge_test.go checks the history in one pass. Independently, porcupine searches for an order of the
+// same requests on its own model. A search that times out is a failure too.
 package faults

@@ -44,8 +44,8 @@
 //  8. Pebbledash refuses a transaction if one nested transaction puts a key and a later one deletes the key.
 //     etcd refuses only the opposite order. Such transactions are not sent.
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
-//  10. A member may lag in its local responses (serializable reads, leases, hashes, the start of a
-//     watch). So the test sends it a linearizable read first.
+//  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start
+//     of a watch). The test therefore sends the member a linearizable read before such a request.
 //  11. etcd reads the past events of a new watch only ten times a second. If a compaction passes the watch's
 //     start revision before that read, etcd cancels the watch. Pebbledash has delivered the events by then.
 //     The test stops comparing such a watch.

@@ -42,7 +42,7 @@ type Config struct {
 	// Env lists additional environment variables. The member also inherits this program's variables, except those that
 	// begin with ETCD_.
 	Env []string
-	// Line, if not nil, is called with each line that the process writes. If Line blocks, the process may block too.
+	// Line is an optional callback for each line of output. If the callback blocks, the process may block too.
 	Line func(line []byte)
 }
 
@@ -85,8 +85,8 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Go's test cache ignores environment variables that only TestMain reads. Read these two again during the test, so
-	// that changing the server under test invalidates cached results.
+	// Go's test cache ignores environment variables that only TestMain reads. Read these two variables again in the
+	// test, so that changing the server under test invalidates cached results.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {

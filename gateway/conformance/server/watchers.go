@@ -14,8 +14,8 @@ import (
 
 // AwaitWatchers waits until the server at endpoint has exactly n watches.
 //
-// Call it before cancelling a Lock or Campaign call. Such a call waits by watching the key of the previous waiter. If
-// it is cancelled before that watch has started, it may leave its own key behind.
+// Use AwaitWatchers before cancelling a Lock or Campaign call. Such a call waits by watching the key of the previous
+// waiter. If the call is cancelled before that watch has started, it may leave its own key behind.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
 	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)
