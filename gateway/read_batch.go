@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the calls that have been admitted but not yet woken. When a read is answered, it frees its share of
-	// the concurrency limit, so a waiting call can be admitted. [readBatch.notify] wakes these calls.
+	// handoff holds other calls that admission control has let in, but that have not been woken yet. Each answered read
+	// frees its share of the concurrency limit, which can admit a waiting call. [readBatch.notify] wakes these calls.
 	handoff admission.Handoff
 }
 

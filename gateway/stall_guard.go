@@ -24,8 +24,8 @@ import (
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
-	// stallCredit is added to the budget for each message that the client reads, so that a slow client can finish. The
-	// budget never exceeds maxStall.
+	// stallCredit is added to a call's time budget for each message that the client reads, so that a slow client can
+	// finish. The budget never exceeds maxStall.
 	stallCredit = 10 * time.Second
 )
 

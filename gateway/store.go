@@ -17,11 +17,11 @@ import (
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
 	// Do runs a write, and returns when its effects are committed and applied on this member. If the request was
-	// checked against a table of records, such as the auth table, the last argument is the version of that table. If
-	// that version is out of date, Do changes nothing and returns evaluate.ErrRecordsChanged.
+	// checked against a table of records, such as the auth table, pass the version of that table. If the table has
+	// changed since, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// NewWriteBatch returns an empty batch, for writes that must not block. ObserveWrite or ObserveAbandonedWrite must
-	// be called for each write that the batch accepts.
+	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. ObserveWrite or
+	// ObserveAbandonedWrite must be called for each write that the batch accepts.
 	NewWriteBatch() member.WriteBatch
 	ObserveWrite(p *group.Proposal)
 	ObserveAbandonedWrite()
@@ -41,8 +41,9 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// RequestProgress asks the other members to send progress notifications to the watches of a resource. Each of those
-	// members passes the arguments to Server.ProgressWanted. RequestProgress does not block.
+	// RequestProgress asks the other members to send progress notifications to their watches of a resource. key is the
+	// resource's root key, such as /registry/pods. Each of those members passes key and revision to
+	// Server.ProgressWanted. RequestProgress does not block.
 	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the highest revision that may be shown to clients.

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxTxnDepth limits the nesting of transactions. Each level of nesting also counts against MaxTxnOps. So if
-	// MaxTxnOps has its default of 128, a deeply nested transaction exceeds MaxTxnOps before it reaches maxTxnDepth.
+	// maxTxnDepth limits the nesting of transactions. It mainly matters if MaxTxnOps is above its default of 128,
+	// because each level of nesting also counts against MaxTxnOps.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.

@@ -126,8 +126,8 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The scan below visits all n watches in ws.progressWatches. So a busy stream runs the scan only about once in n
-	// iterations of serve's loop. This keeps the average cost of an iteration constant.
+	// A busy stream runs the scan below only about once in n iterations of serve's loop, where n is the number of
+	// watches that the scan visits. This keeps the average cost of an iteration constant.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -24,12 +24,12 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// The fields underlying and arrivals are set if the transport can signal that a request has arrived. When the
-	// client half-closes the stream, ws.underlying is reset to nil.
+	// underlying is the call's stream, and arrivals signals when a request arrives on it. Both are nil if the transport
+	// has no such signal. ws.underlying is also reset to nil when the client half-closes the stream.
 	underlying *serverStream
 	arrivals   transport.AsyncReceiver
-	// These two channels are used only if the transport cannot signal that a request has arrived. A goroutine then
-	// receives the requests and sends them, or the error, to the channels.
+	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate
+	// goroutine then receives from the stream, and passes each request or error through these channels.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
 	// corker combines the responses of one Hub.Publish into one socket write. It is nil with grpc-go.
@@ -388,8 +388,8 @@ func (ws *watchStream) end(w *watch) {
 }
 
 // maxMergedBytes limits the size of a response with several revisions, so that the response stays below the 4 MiB that
-// gRPC's clients accept by default. The hub's limit on a delivery is not enough, because the hub does not know the
-// sizes of previous values.
+// gRPC's clients accept by default. watchcache.Config.ChunkBytes does not ensure this, because the hub only estimates
+// the sizes of previous values.
 const maxMergedBytes = 3 << 20
 
 // sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.

@@ -88,8 +88,8 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	return visible, err
 }
 
-// enclosingRefs returns the scopes that contain an object, such as its resource and its namespace. A user who
-// may read any of these scopes may see the object.
+// enclosingRefs returns the scopes that contain an object, such as its resource in all namespaces, and its resource in
+// its own namespace. A user who may read any of these scopes may see the object.
 func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil

@@ -353,8 +353,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// Do not report one resource's h.Since for a query over all resources (an empty q.path). h.Partly means
-			// that the history does not cover rest.Key. h.Since then applies only to that key's resource.
+			// If the history does not cover rest.Key (h.Partly), h.Since applies only to that key's resource. Do not
+			// report such a value for a query over all resources (an empty q.path).
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -15,16 +15,16 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes to leave room for
-	// the uploads that are waiting to start, each of which may already have sent a full stream window.
+	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes, because the uploads
+	// that wait for their turn need memory too: each may already have sent streamWindow bytes.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is the time, in server ticks, within which an upload must send a frame's worth of data. A slower
-	// upload loses its turn, the permission to send the rest of its request (see [uploads]). One tick would be too
-	// short, because the next tick may come right after the turn begins.
+	// uploadStallTicks is how long an upload may take to send a frame's worth of data, in ticks of the server's coarse
+	// clock (Server.ticks). A slower upload loses its turn, which is its permission to send the rest of its request
+	// (see [uploads]). One tick would be too short, because the next tick may come right after the turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10

@@ -41,8 +41,8 @@ const (
 	answerKinds
 )
 
-// errUnread is sent in place of a dropped answer. Its code must not suggest that the call was refused. Otherwise
-// clients would retry a write that has already taken effect.
+// errUnread replaces a large answer once its budget has reached maxOverdrawn. The error's code must not suggest that
+// the call was refused. Otherwise clients would retry a write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
@@ -66,8 +66,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 // answer is sent, because one unsent byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked counts the size of the call's answer against budget b. If the call has reserved bytes in b, the
-// charge replaces that reservation.
+// chargeLocked counts the call's answer against budget b; charge comes from chargeOf. If the call has reserved bytes in
+// b, the charge replaces that reservation.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge

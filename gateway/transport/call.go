@@ -75,8 +75,8 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget limits the memory of unread answers on the connection (see [budget]). It is set if the call counts against
-	// that limit or waits for room under it.
+	// budget is the connection's [budget] that the call's answer counts against, or in which the call waits for room.
+	// It is nil if neither applies.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element

@@ -5,8 +5,9 @@ import "time"
 // maxCorkDelay limits how long a message may wait to share a write with the messages of other streams.
 const maxCorkDelay = 5 * time.Millisecond
 
-// Corker is implemented by a Server's streams. When one event causes messages on many streams of a connection, corking
-// holds the messages back and sends them in one write.
+// Corker is implemented by a Server's streams. It saves socket writes when one event causes messages on many streams of
+// a connection. Each of these streams is corked first, which announces that it is about to send. The connection then
+// holds the messages back, and sends them in one write when the last stream is uncorked.
 type Corker interface {
 	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. While no stream is
 	// corked, SendMsg writes at once.

@@ -83,12 +83,13 @@
 // The list below names each wait, the event that ends it, and the tests that cover it. A call waits only if something
 // blocks it (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
 // passes, or the connection ends. Two timeouts limit the time without progress (stall.go). The long timeout is
-// Config.WriteTimeout. The short timeout is a twelfth of the long one.
+// Config.WriteTimeout. The short timeout is a twelfth of the long one. A tick is a step of the server's coarse clock,
+// and lasts at most a second. The reader and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the budget of keptAnswers is full. dischargeLocked starts the call. If the client
-//     never reads, see 3. TestPostponedCallsResume.
-//  2. A read whose answer was dropped waits for room in its budget. dischargeLocked starts the read again. If
-//     the client never reads, see 3. TestBurstOfReads.
+//  1. A new call waits while the budget for answers that cannot be dropped (keptAnswers) is full.
+//     dischargeLocked starts the call. If the client never reads, see 3. TestPostponedCallsResume.
+//  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
+//     again. If the client never reads, see 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
 //     If another call waits for the same budget and the stream's window is closed, the short timeout applies

@@ -112,8 +112,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has stopped reading. Such a client does not always block a write. The server
-	// can also be stuck waiting for the socket's send queue to drain, before it sends more data or finishes closing.
+	// Close the connection if the client has stopped reading. Such a client either blocks a write, or leaves data in
+	// the socket's send queue while the server waits to send more or to finish closing.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

@@ -18,8 +18,8 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if this piece is the second part of a split piece. The first part shares this piece's buffer, and
-	// might not have been written yet.
+	// isRemainder is set if this piece is the rest of a larger piece that was split. The first part uses the same
+	// buffer, and might not have been written yet.
 	isRemainder bool
 }
 

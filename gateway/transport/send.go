@@ -85,9 +85,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call can add to the pending output now, ahead of the calls that wait in c.line.
-// While any call waits there, the others can fill the output only up to half of maxOutput. This keeps new calls from
-// starving the waiting ones.
+// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that wait for their
+// turn in c.line. While c.line is not empty, this is allowed only until the output reaches half of maxOutput. The other
+// half is left for the waiting calls, so that new calls cannot starve them.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2

@@ -43,8 +43,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge, or 0 if the call has a [budget]. A
-// connection's streams and LongMessages have no budget. They share one limit instead, maxUnreadBytes.
+// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge, or 0 if the call has a [budget]. Streaming
+// calls and LongMessages have no budget. Instead, resetStalledLocked compares the sum of their unread bytes with
+// maxUnreadBytes.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0

@@ -98,7 +98,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Grant one byte more than the message needs, so that an illegal second message can arrive and be detected.
+	// Ask for a window one byte larger than the message, so that an illegal second message can arrive and be detected.
 	// Otherwise flow control would block that message forever.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {

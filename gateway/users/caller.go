@@ -107,8 +107,7 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether the caller was identified before this member had any users or roles, and some have been
-// added since.
+// PredatesUsers reports whether this member had no users or roles when it identified the caller, but has some now.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

@@ -13,12 +13,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys. Such a bulk delete is published as the spans of the deleted keys, without
-// events. The events are read from the store only for the watchers that want them, and other watchers are not delayed:
+// One revision may delete any number of keys. Such a bulk delete is published as the key ranges that it deletes,
+// without events. The events are read from the store only for the watchers that want them, and other watchers are not
+// delayed:
 //
 //  1. If there are watchers, the publisher pins a view of the revision's changes, which compaction
 //     cannot affect. The revision gets its own segment of the window.
-//  2. The hub stops adding events to the watched spans that overlap the deleted spans, so their
+//  2. The hub stops adding events to the watched spans that overlap the deleted ranges, so their
 //     watchers fall behind. If there are such watchers, a goroutine loads the events from the view.
 //     Otherwise the view is released.
 //  3. A watcher that reaches the segment and wants its events waits until they are loaded, while
@@ -83,7 +84,7 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// An error is harmless. If b has no view, its events are read from the store later, as for any other revision.
+		// Ignore the error. If b has no view yet, Hub.readBulk tries again to pin one when the events are needed.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()

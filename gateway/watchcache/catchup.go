@@ -116,8 +116,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 // each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
-// readWindow adds events for w to the current chunk. It reads them from the hub's [window] of recent events, starting
-// at p.
+// readWindow adds events for w to the current chunk (s.events), which Next will deliver. It reads them from the hub's
+// [window] of recent events, starting at p.
 func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next

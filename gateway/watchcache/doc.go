@@ -16,16 +16,17 @@
 //	                         │ watchers that are behind read on their stream's goroutine:
 //	                       window, else a history, else the store
 //
-// Events are not copied per watcher. A watcher is a cursor into the log of its span, and all watchers share an [Event].
-// So a slow client pins only the last result of Next in the server's memory.
+// A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
+// and all watchers share each [Event]. So a slow client pins only the last result of Next in the server's memory.
 //
 // A watcher is in one of three states:
 //
 //   - idle: the watcher has received everything in its span's log.
 //   - queued: the span's log has events that the watcher has not received yet.
 //   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
-//     dropped events that it had not read, or if the hub was overrun. The watcher reads from the window
-//     or from the store until it reaches Hub.appended, and then joins its span.
+//     dropped events that it had not read, or if the window dropped events before the hub read them.
+//     The watcher reads from the window, a history or the store until it has caught up with the hub
+//     (Hub.appended), and then joins its span.
 //
 // # Files
 //
@@ -64,9 +65,9 @@
 //  6. Publish waits only for short look-ups in the window or in a history, and for updates of
 //     objects.
 //  7. A history holds every event of its resource with a revision above history.start, up to
-//     window.published, in order. An event is in its history before it is published. The cached
-//     objects of a resource are those that were read from the store, with all later events applied
-//     whose sequence number is below objects.next.
+//     window.published, in order. An event is in its history before it is published. A resource's
+//     cached objects are read from the store once, and then updated from its history. They reflect
+//     every event with a sequence number below objects.next.
 //
 // # Concurrency
 //

@@ -169,8 +169,8 @@ type Hub struct {
 	appended int64
 	index    index
 	// passing is set while the hub may have watchers left to wake. [Hub.advance] sets it, and [Hub.wakeStreams] clears
-	// it. Hub.fanned must not advance meanwhile, because it promises that the watchers are already queued on their
-	// streams.
+	// it. Hub.fanned must not advance meanwhile, because those watchers are not yet queued on their streams (invariant
+	// 4 in doc.go).
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -424,8 +424,8 @@ func (h *Hub) behindWindow() bool {
 	return h.pos.more() || h.pos.seg.evicted.Load()
 }
 
-// skipToTailLocked moves the hub's position to the end of the window without reading the events in between. REQUIRES:
-// the index is empty.
+// skipToTailLocked moves the hub's position to the end of the window without reading the events in between.
+// REQUIRES: h.index is empty, so no watcher depends on the hub for those events.
 func (h *Hub) skipToTailLocked() {
 	at, appended := h.window.tail()
 	if appended != h.appended {
@@ -489,7 +489,7 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the minimum number of watchers to wake for which [Hub.pass] calls the streams' OnFanOut callbacks. The
+// minFanOut is how many watchers [Hub.pass] must be about to wake before it calls the streams' OnFanOut callbacks. The
 // callbacks let streams combine their responses into fewer socket writes. With fewer watchers, combining is not worth
 // its cost.
 const minFanOut = 8
@@ -561,8 +561,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim slightly more event logs than this pass has appended to, so that trimming keeps up. Old events then do not
-	// stay in memory for long.
+	// Trim the logs of slightly more spans than this pass has appended to, so that trimming keeps up with appending.
+	// Old events then do not stay in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }

@@ -39,8 +39,8 @@ const (
 	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a
 	// third of a list's CPU time, but it would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter protects recently read resources from eviction. A resource is protected until the cache has served
-	// this many hits for other resources.
+	// unusedAfter keeps the load of one resource from evicting the objects of another that was read recently. A
+	// resource counts as recently read until the cache has served this many hits for other resources.
 	unusedAfter = 100
 )
 
@@ -133,8 +133,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 		return nil
 	}
 	// Use one version of the map for both the lookup and the maxResources check, here and again under the lock.
-	// Otherwise another goroutine could create the resource between the two, and getOrCreate could return nil for a
-	// resource that exists. The publisher would then skip the event, and the resource's history would have an
+	// Otherwise another goroutine could add this resource in between and fill the map, and getOrCreate would return nil
+	// for a resource that exists. The publisher would then skip an event, and the resource's history would have an
 	// undetected gap.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
@@ -240,10 +240,10 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than an equal share of limit/2.
+		// Halve every history that is larger than limit/2 divided by the number of resources.
 		//
-		// The other histories add up to at most limit/2, and the total exceeds limit. So the halved histories held at
-		// least limit/2, and each round frees about limit/4 or more. That keeps rounds rare.
+		// Rounds of this loop are rare, because each frees about limit/4 or more: the total exceeds limit, and the
+		// smaller histories add up to at most limit/2, so the halved ones held at least limit/2.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {

@@ -29,8 +29,8 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read the whole log.
 	idle []*Watcher
-	// round is incremented each time that takeIdleLocked empties the idle list. A watcher from an earlier round is no
-	// longer in the list.
+	// round is incremented each time that takeIdleLocked empties the idle list. So a watcher whose Watcher.round is
+	// lower is no longer in the list.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int

@@ -138,8 +138,8 @@ type Stream struct {
 	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
 	// request is pending.
 	minProgress int64
-	// lastRequested is the lowest revision that satisfies the newest progress request. If a progress notification
-	// reports a lower revision, that request stays pending.
+	// lastRequested is like minProgress, but for the newest progress request, if several are pending. If a progress
+	// notification reports a lower revision, that request stays pending.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool

@@ -24,8 +24,8 @@ const (
 // BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
 const BytesAnnotation = "pebbledash.github.io/bytes"
 
-// CauseMemberCorrupt is the cause of status 503 from a member that a CORRUPT alarm names. kube-apiserver sends the same
-// status without this cause if it cannot reach a member.
+// CauseMemberCorrupt marks the status 503 that a member returns while a CORRUPT alarm names that member. It lets a
+// client tell this case from the 503 that kube-apiserver returns if it cannot reach a member.
 const CauseMemberCorrupt metav1.CauseType = "MemberCorrupt"
 
 // ObjectVersion is a Kubernetes object as it was at a revision. Its name has three parts, separated by
