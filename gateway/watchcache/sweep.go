@@ -12,9 +12,9 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache has reached maxResources, so it may have ignored the events of further resources. If such a
-		// resource is cached later, its history will lack those events. So new histories must not start before the
-		// current revision.
+		// The cache is full, so it may have ignored the events of resources that did not fit. If such a resource is
+		// cached later, its history will lack those events. So make new histories start no earlier than the current
+		// revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

@@ -114,8 +114,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent is a soft size limit that scales with the store's size. Unlike maxBytes, it evicts only events that the
-	// [Hub] has already fanned out to the watchers.
+	// The window also has a soft size limit, recent, which scales with the store's size. Exceeding it evicts only
+	// events that the [Hub] has already passed on to its watchers.
 	recent *recentLimit
 	// fanned points to [Hub.fanned], the revision up to which the hub has read all events and passed them on to its
 	// watchers.
@@ -220,8 +220,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds the loaded events of bulk delete b to the window's byte and event totals. It does nothing if b is no longer
-// in the window.
+// grow adds size and events to the window's totals, after events of bulk delete b have been loaded into memory. It does
+// nothing if b is no longer in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -122,7 +122,7 @@ func (e *Limiter) admitLocked(g *Slot) (victim *Slot, ok bool) {
 // share returns the part of n that one address may use.
 func share(n int) int { return n - n/4 }
 
-// victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If a host is given, it
+// victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If from is not nil, it
 // considers only that host's connections.
 func (e *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot

@@ -1,8 +1,8 @@
 // Package sysmon reduces the CPU use of the Go runtime's monitor thread in a server with a light, steady load.
 //
-// The monitor sleeps while all Ps (the runtime's logical processors) are idle. Any blocking system call wakes
-// it, and it then polls every 20 µs until all Ps are idle again. So when a write arrives alone, the monitor
-// polls during the write's sync. In a server that serves kube-apiserver, this polling takes a sixth of the
+// The monitor sleeps while all Ps (the runtime's logical processors) are idle. Any blocking system call wakes it, and
+// it then polls every 20 µs until all Ps are idle again. For example, if the server handles a single write, the monitor
+// polls until that write is synced to disk. In a server that serves kube-apiserver, this polling takes a sixth of the
 // server's CPU time.
 //
 // If the monitor never sleeps, it backs off to one poll every 10 ms, as it does in any busy program. [KeepAwake]

@@ -15,8 +15,8 @@ const (
 	// and maxRate. Below minRate, holding a P costs more than it saves. Above maxRate, the process is rarely idle
 	// anyway.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the highest CPU use of the process, in cores, at which KeepAwake still holds a P.
-	// A busier process may need all its Ps.
+	// KeepAwake holds a P only while the process uses at most maxProcessors CPU cores. A busier process may need all
+	// its Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond

@@ -46,8 +46,8 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [EscapeText] to each write. Do not wrap a Writer in a buffer: the buffer could split a character or an
-// allowed sequence across two writes, and Writer would escape the pieces. The destination may be buffered.
+// Writer applies [EscapeText] to each write. Do not wrap a Writer in a buffer: the buffer could split a character or a
+// sequence of Writer.Allowed across two writes, and Writer would escape the pieces. The destination may be buffered.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

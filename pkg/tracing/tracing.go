@@ -32,9 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// A write that changed nothing has no raft entry. Instead, it waits for confirmation that the sequencer's epoch is
-	// still current, and for the changes that it read to be applied. Confirming marks the start of this wait, and
-	// Confirmed marks its end.
+	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a write has
+	// no raft entry. Instead, it waits until the sequencer is confirmed to be still in charge, and until the changes
+	// that the write read are applied.
 	Confirming
 	Confirmed
 

@@ -1,5 +1,6 @@
-// Package alarm defines the cluster's alarms, and converts them to and from the format of etcd's snapshots.
-// Alarms are records in core's state (storage/mvcc/records.go). The gateway raises and enforces them.
+// Package alarm defines the cluster's alarms, and converts them to and from the format of etcd's snapshots. Each alarm
+// is a row in a table of records, which the core raft group replicates (storage/mvcc/records.go). The gateway raises
+// and enforces the alarms.
 //
 // A row has no value. Its name is part of the file format:
 //

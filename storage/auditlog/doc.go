@@ -1,9 +1,10 @@
-// Package auditlog keeps the write requests that kube-apiserver reports by its audit webhook.
-// gateway/authors adds them, and matches them with the versions in the history.
+// Package auditlog stores the write requests that kube-apiserver reports through its audit webhook. They show which
+// user made a change: gateway/authors adds the requests to the log, and matches them with the versions of keys in the
+// history (storage/history).
 //
-// The log is a Pebble database of its own in the history's directory, and is not part of raft's
-// state. kube-apiserver posts to one member. That member also puts the requests into its outbox, from
-// which the other members copy them (follow.go).
+// The log is a Pebble database of its own in the history's directory, and is not part of raft's state. kube-apiserver
+// reports a request to only one member. That member also puts the request into its outbox, a table from which the other
+// members copy it (follow.go).
 //
 // # Layout
 //

@@ -23,8 +23,9 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid position in the audit log")
 
-// Outbox returns the audited requests after the given cursor, prefixed with a new cursor. Other members call it through
-// [Config.Fetch] to copy these requests. It omits the requests that this member has itself copied from other members.
+// Outbox returns a new cursor, followed by the requests that come after the given cursor in this member's outbox. Other
+// members call it through [Config.Fetch] to copy the requests. The outbox holds only the requests that kube-apiserver
+// reported to this member, not those copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor

@@ -77,8 +77,7 @@ type Log struct {
 	warned  throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
-	// floor is the cutoff for deleting requests when the log is full, as a Unix time in minutes. Requests that ended
-	// before it may be missing.
+	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
 	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
 	sequence uint64

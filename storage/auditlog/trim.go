@@ -15,8 +15,8 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is the number of entries that trimOutbox keeps if it cannot tell their age. The entries are in the
-	// outbox, the table from which the other members copy this member's audited requests.
+	// undatedEntries is the number of outbox entries (see [Log.Outbox]) that trimOutbox keeps if it cannot tell their
+	// age.
 	undatedEntries = 100
 )
 

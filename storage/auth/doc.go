@@ -4,8 +4,9 @@
 // change against the State, and returns the rows to write ([Write]). The caller replicates these rows and loads the
 // table again. Nothing here waits, reads files or uses a network.
 //
-// An [Identity] is a user name and the revision of the State that authenticated the user. It is derived from a token
-// ([Tokens]) or from a certificate.
+// A State has an auth revision, which counts its changes and is unrelated to the store's revision. An [Identity] is a
+// user name and the auth revision at which the user was authenticated. It is derived from a token ([Tokens]) or from a
+// certificate.
 //
 // # Invariants
 //
@@ -18,7 +19,8 @@
 //
 // # Errors
 //
-// The errors have etcd's texts. If etcd has no gRPC code for an error, clients see this text.
+// The errors have etcd's texts. The texts matter: if etcd has no gRPC code for an error, clients see the error's text
+// unchanged.
 //
 //	a change lacks a name or permission  ErrUserEmpty, ErrRoleEmpty, ErrPermissionNotGiven
 //	something is missing                 ErrUserNotFound, ErrRoleNotFound, ErrRoleNotGranted,

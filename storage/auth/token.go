@@ -48,17 +48,16 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, and
-// announces that key to the other members. So a login needs no write to the store, and every member can verify
-// any token. The key exists only in memory, never in a file or backup. It is discarded on rotation or when the
-// process exits. The signature also covers the auth table's secret, so disabling authentication invalidates all
-// tokens.
+// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, and announces that
+// key to the other members. So a login needs no write to the store, and every member can verify any token. Keys are
+// rotated, and exist only in memory, never in a file or backup. The signature also covers the auth table's secret, so
+// disabling authentication invalidates all tokens.
 //
-// The token format described above is versionOwn. Older members support only the format versionShared, whose
-// signing key is the auth table's secret. That secret is in every backup. As long as the cluster may contain an
-// older member, all members use versionShared. After the cluster switches to versionOwn, versionShared tokens
-// stay valid for at most one more TTL. During that time, a member accepts them only if its current process
-// issued or checked a versionShared token before the switch.
+// That token format is versionOwn. Members of older releases support only versionShared, which is weaker: its signing
+// key is the auth table's secret, and that secret is in every backup. All members use versionShared as long as the
+// cluster may contain such a member. After the switch to versionOwn, versionShared tokens stay valid for at most one
+// more TTL. During that time, a member accepts them only if its current process issued or checked one before the
+// switch.
 //
 // As in etcd, a token is valid for one TTL after its last use. But a member knows only of the uses that it has
 // served itself. When a member sees a token for the first time, it counts the TTL from the token's time of
@@ -80,8 +79,8 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the auth table's secret at the time the token was verified. The token is rejected if the secret has
-	// changed since.
+	// secret is the value that the auth table's secret had when the token was verified. The token is rejected if the
+	// table's secret has changed since.
 	secret string
 	user   string
 	// version is the token's format.
@@ -93,7 +92,7 @@ type seenToken struct {
 
 // The format of a token, before base64. It is part of the protocol between members:
 //
-//	version    uint8    see below
+//	version    uint8    versionShared (1) or versionOwn (2)
 //	member     uint64   the issuer
 //	processID  uint64   the ID of the issuer's process
 //	serial     uint64   a counter in that process

@@ -23,7 +23,7 @@ import (
 //	'n'   a table of records: name, version
 //	'r'   a row of that table: key, value
 //	't'   a moment: revision, milliseconds since 1970
-//	'k'   a version up to After that still exists: main revision as a delta, sub revision
+//	'k'   a version at or below After that still exists (ChangesHead.Gap): main revision as a delta, sub revision
 //	'v'   a version: main revision as a delta, sub revision, create revision, version,
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
@@ -69,8 +69,8 @@ const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
-	// Leases holds a lease's new state for each grant, checkpoint and revocation, in order. If ChangesHead.AllLeases is
-	// set, it lists all leases instead.
+	// Leases has one element for each grant, checkpoint and revocation, in order. Each element is the lease's new
+	// state. If ChangesHead.AllLeases is set, Leases lists all leases instead.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table

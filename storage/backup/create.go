@@ -72,8 +72,8 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// A new file belongs to the current generation, which is named after the previous backup's ID. [Repository.Prune]
-	// keeps the files of the current generation, even if no manifest lists them yet.
+	// A new file gets the current generation, which is the ID of the newest backup. [Repository.Prune] keeps the files
+	// of this generation, even if no manifest lists them yet.
 	return c.Previous.ID
 }
 
@@ -298,7 +298,7 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {
-		// Several processes may write to a bucket at once. Randomize the step, so that they do not choose the same ID.
+		// Several processes may write to a bucket at once. Add a random offset, so that they choose different IDs.
 		step += mathrand.N(time.Second)
 	}
 	m.ID = last.Add(step).Format(idLayout)

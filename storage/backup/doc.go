@@ -7,11 +7,12 @@
 // # Terms
 //
 //   - A full backup is a Pebble checkpoint. Its files are named by their content, so backups share them.
-//   - An incremental backup is the previous backup plus an increment, which is the change set
-//     from that backup to this one.
+//   - A change set holds the changes between two revisions. An incremental backup is the previous backup plus an
+//     increment, which is the change set from that backup to this one.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
-//   - A line is one unbroken history of a cluster. Backups and segments combine only within a line. A member
-//     checks a [Mark] to confirm that its history continues a line.
+//   - A line is one unbroken history of a cluster. Restoring or replacing the cluster begins a new line. Backups and
+//     segments combine only within a line. A member checks a [Mark] to confirm that its history continues a line.
+//   - In a bucket, a file's generation is the ID of the backup that was newest when the file was written.
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //

@@ -141,8 +141,7 @@ const (
 	generationSeparator = "_"
 )
 
-// incrementPrefix begins the name of each file in [Manifest.Increments], the changes since the checkpoint. The rest of
-// the name is random.
+// incrementPrefix is the name prefix of the files in [Manifest.Increments]. The rest of each name is random.
 const incrementPrefix = "increment-"
 
 // object returns the file's name in the repository. The first two digits of the checksum name a

@@ -129,10 +129,11 @@ func (l *Line) end() lineEnd {
 }
 
 // isBehind reports whether e and other belong to the same cluster, and e is the older state.
-// REQUIRES: the [Line] of e comes after the Line of other in Catalog.Lines.
+//
+// REQUIRES: e's line comes after other's line in Catalog.Lines, which means that e's line has the newer backup.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision does not prove that e is older, because restoring a cluster also lowers its revision. So e must
-	// have an earlier time too.
+	// e is behind only if it has both a lower revision and an earlier time. A lower revision alone proves nothing,
+	// because restoring a cluster also lowers its revision.
 	//
 	// The exception is an Unconfirmed backup with no segments after it. Such a backup can hold stale data even if it is
 	// recent, so its time is ignored.
@@ -253,8 +254,9 @@ func (span *Span) segmentAfter(i int) *Segment {
 	return nil
 }
 
-// plan returns the [Plan] that restores revision rev. rev must lie between the revisions of span.steps[last] and the
-// next step. A step is a backup or a segment.
+// plan returns the [Plan] that restores revision rev.
+//
+// REQUIRES: rev lies between the revisions of span.steps[last] and of the next step (backup or segment).
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

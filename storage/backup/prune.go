@@ -27,8 +27,9 @@ type Pruned struct {
 //
 //  1. Prune first lists the repository, and then takes the lock. It gives up if a backup was added in between.
 //     So every backup either is in the listing, or begins after the listing.
-//  2. A backup that begins later uses only the files of the previous backup, and files of the current
-//     generation (Creation.generationOf). Prune keeps both: the newest backup, and the files of its generation.
+//  2. A backup that begins later uses only two kinds of files, and Prune keeps both. The first kind is the files of the
+//     newest backup. The second is the files written since that backup, which Prune recognizes by the [File.Generation]
+//     in their names.
 //
 // TestFrozenPrune freezes Prune before each of its requests to the store.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
@@ -143,8 +144,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 
 // unneededSegments returns the segments that Prune may remove. kept is the map that Retention.keeps returned.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// The orphans are never needed. They are the segments of a cluster history (a [Line]) that has no backup left. A
-	// restore replays only the segments that follow a backup, and any future backup will be newer than the orphans.
+	// c.orphans, the segments of each [Line] that has no backup left, are never needed. A restore replays only the
+	// segments that follow a backup, and any future backup will be newer than these segments.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
 		// A restore replays only the segments that follow its backup. So find the oldest backup whose later segments

@@ -132,7 +132,8 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 
 // Source returns a string that identifies the restored state. Call it after Run.
 //
-// The string is part of the protocol between members. Two members with different strings refuse each other.
+// The string is part of the protocol between members. Two restored members compare their strings, and refuse to connect
+// if the strings differ.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
@@ -219,8 +220,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the changes come from the same cluster history as the restored state. Their checksum at from.Revision
-	// must equal from.Sum.
+	// Check that the changes come from the same cluster history as the restored state. The checksum of their first
+	// change at from.Revision must equal from.Sum (see [Mark]).
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -12,8 +12,8 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback is consulted when a restored key's lease is missing from leaseSet.live. It holds the leases that
-	// appeared in a change set or were removed from live. It is cleared before each incremental backup is applied.
+	// fallback supplies the lease of a restored key if leaseSet.live lacks that lease. It holds the leases that
+	// appeared in a change set or were removed from leaseSet.live. It is cleared before each increment is applied.
 	//
 	// A lease can be missing from leaseSet.live for three reasons:
 	//   - The restore stops in the middle of a [Segment].

@@ -24,9 +24,10 @@ const minInterval = time.Hour
 
 // nextSteadyTime returns the SteadyTime and the Interval of a backup that is added now.
 //
-// Steady time follows the clock, but advances by at most one expected interval from one backup to the next.
-// Retention measures ages in steady time, and never reads the clock. So a jump of the clock or a long pause
-// adds at most one interval to the age of the existing backups.
+// Steady time follows the clock, but advances by at most one expected interval from one backup to the next. The
+// expected interval is that of the backup schedule, or an estimate if there is no schedule. Retention measures ages in
+// steady time, and never reads the clock. So a jump of the clock or a long pause adds at most one interval to the age
+// of the existing backups.
 func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -77,9 +78,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If l has segments (files of changes) newer than windowStart, keep l's last backup before windowStart. A
-		// restore of those segments needs that backup. "backup follow" can add such segments to l even though
-		// windowStart belongs to another [Line].
+		// Even if windowStart belongs to another [Line], "backup follow" may have added segments to l that are newer
+		// than windowStart. A restore of those segments needs a backup to start from, so keep l's last backup before
+		// windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

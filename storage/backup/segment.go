@@ -72,8 +72,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the newest position that is stored in backup m or in an intact segment of the named line (one unbroken
-// history of a cluster). If both are at the same revision, it returns the backup's Mark.
+// Tip returns the [Mark] of the newest stored revision of the named [Line]. It considers backup m and the line's intact
+// segments. If m and a segment end at the same revision, Tip returns m's Mark.
 //
 // m may be nil. If there is neither a backup nor a segment, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {

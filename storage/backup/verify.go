@@ -136,8 +136,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 }
 
 // checkHole adds h to v.Damage, unless the hole is harmless. A [Hole] is harmless if a compaction caused it and there
-// is a later backup. checkHole returns an error if there is a later backup, but the store fails to deliver the segment
-// that would show the hole's cause.
+// is a later backup. The first segment after the hole shows the cause. If there is a later backup but the store cannot
+// deliver that segment, checkHole cannot decide, and returns an error.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -22,21 +22,21 @@
 // # Two passes
 //
 // The meta pages come first in the file. But they hold the root and the page count, which are known only at the end. So
-// the rows are produced twice: [Plan] counts pages, and [Write] writes them. A tree is built from the leaves up. A page
-// is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
+// the caller supplies the rows twice: [Plan] counts the pages, and [Write] writes them. A tree is built from the leaves
+// up. A page is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
 //
 // If rows are expensive to produce in order, the caller may give Plan only their number and size ([Writer.Reserve]).
 // Plan then reserves pages for the worst case. The pages that stay unused are placed after all buckets, as overflow
 // pages of the last bucket's root page. They need no entry in a free list, because bbolt frees them when it rewrites
 // that root page.
 //
-//	... | bulk | other buckets, the last one's root | left over | names
+//	... | reserved bucket | later buckets, ending with the last one's root | unused pages | bucket names
 //
 // # Invariants
 //
 //  1. Write produces exactly the planned layout, or fails.
 //  2. A branch has at least two elements, because bbolt panics when it deletes from a page without siblings.
-//  3. At most a sixteenth of a leaf's pages is empty, except in the last leaf of a tree.
+//  3. At most a sixteenth of a leaf's bytes is unused, except in the last leaf of a tree.
 //
 // Plan, Write and Check may be called concurrently. A Writer is not safe for concurrent use.
 package bolt

@@ -144,8 +144,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
 	w.next += leaves
-	// Reserve the branch pages, level by level. full is the minimum number of elements in a full branch page. It is one
-	// less than the page's capacity, because push moves the last element of a full page to the next page.
+	// Reserve the branch pages, level by level. Assume that a page holds one element less than its capacity, because
+	// Writer.push moves the last element of a full page to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1

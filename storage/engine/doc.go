@@ -3,12 +3,12 @@
 // is the only package that imports Pebble. Callers use Pebble's types through aliases, except for
 // [DB], which has only the methods that they need.
 //
-// The package does not interpret keys: see storage/mvcc and storage/history. The raft logs are
-// plain files (storage/raftlog). An older data directory has them in Pebble until storage/member moves them.
+// The package does not interpret keys: see storage/mvcc and storage/history. The raft logs are plain files
+// (storage/raftlog). Older releases kept them in Pebble, and storage/member moves such logs to files.
 //
-// A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter
-// are for one goroutine at a time. Pebble calls the functions of Config on its own goroutines and
-// on those of its callers.
+// A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter are for one goroutine
+// at a time. The callbacks in Config may run on Pebble's background goroutines, or on a goroutine that called the
+// database.
 //
 // # Files
 //

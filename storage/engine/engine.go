@@ -67,11 +67,11 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// unsortedBytes is the amount of flushed data that triggers an LSM compaction. It is also the total size of the
-	// memtables at which writes stall.
+	// An LSM compaction starts once about unsortedBytes of data have been flushed. Writes stall if the unflushed
+	// memtables reach the same total size.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction. Each flush adds a sorted run
-	// that reads must visit.
+	// An LSM compaction starts after a number of flushes, which lies between minRuns and maxRuns. Until then, each
+	// flush adds a sorted run that reads must visit.
 	minRuns, maxRuns = 4, 16
 )
 

@@ -10,8 +10,8 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size at which Pebble can start a new manifest. Pebble also waits until the manifest records
-	// at least as many changes as the database has files, so a manifest can grow larger.
+	// manifestBytes is the size above which Pebble may replace its manifest with a new one. A manifest can grow larger,
+	// because Pebble keeps it until it records at least as many changes as the database has files.
 	//
 	// The limit is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
 	// 128 MiB, Open can take 1.2 GB of memory and 20 s.

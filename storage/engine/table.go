@@ -71,8 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// In a packed database, keep all versions of a key together, because they compress better that way. Pebble's
-	// value blocks would store the older versions apart from the newest.
+	// With Config.Packed, keep all versions of a key together, because they compress better that way. So disable
+	// Pebble's value blocks, which would store the older versions apart from the newest.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.

@@ -17,9 +17,8 @@ import (
 //     then retries with the counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does
 //     not list its keys (mvcc.BulkDelete).
-//  4. If there are too many changes to examine, the caller counts again. That is usually faster than
-//     the first count. After several failed attempts, each further attempt may examine more changes
-//     (keyCount.recountLimit).
+//  4. If step 3 would have to examine too many changes, the request returns to step 1. Counting again is usually faster
+//     than the first count. After several attempts, step 3 is allowed to examine more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -120,9 +119,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan that finds the keys to delete. The scan calls ctx.Err periodically, and is
-	// aborted after this many calls. Limiting the number of keys found would not be enough, because the scan may
-	// have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan calls ctx.Err periodically,
+	// and boundedContext aborts it after this many calls. A limit on the keys found would not be enough, because the
+	// scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -330,8 +329,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision. It calls
-// readHead only if it needs the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key whose mod revision is mod. readHead
+// must return that version's metadata. It is called only if the result depends on the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

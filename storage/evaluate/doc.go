@@ -1,16 +1,18 @@
 // Package evaluate turns requests into effects and answers (see [5] in gateway/doc.go).
 //
-// At the sequencer each group has an Evaluator. It evaluates writes one after another against the group's
-// applied state (storage/mvcc), overlaid with the effects in flight, which are proposed to raft but not applied
-// yet. A request that changes something adds its effects to the entry that is being built; other requests add
-// nothing. An entry can be applied without the request, and without any other state.
+// At the sequencer, each raft group has an Evaluator. It evaluates writes one after another, and builds the group's log
+// entries. A request that changes something adds its effects (the resulting changes) to the current entry; other
+// requests add nothing. An entry can be applied without the request, and without any other state.
+//
+// An entry is in flight from its proposal to raft until it is applied. A write is evaluated against the group's applied
+// state (storage/mvcc), overlaid with the effects in flight.
 //
 // A request that changes a key takes the next revision only once the request can no longer fail. This ensures
 // that no revision is skipped. Until then the request is evaluated with a provisional revision.
 //
-// A MultiGroup evaluates two kinds of requests: those whose keys are in several groups (see Needs), and those
-// that involve other groups because of a lease (see ErrMultiGroup). While the affected groups are held, the
-// MultiGroup reads the states of all groups (storage/keyspace).
+// A MultiGroup evaluates two kinds of requests: those whose keys are in several groups (see Needs), and those that
+// involve other groups because of a lease (see ErrMultiGroup). It reads the states of all groups (storage/keyspace).
+// Meanwhile the affected groups are on hold: they evaluate no other requests.
 //
 // The package also answers reads, from the applied state at one revision.
 //

@@ -42,9 +42,9 @@ type Config struct {
 	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
 	// Compacted is nil, the state's compacted revision is used.
 	//
-	// NB: there is a delay between applying a compaction and its taking effect. Compacted must already return the new
-	// revision during that delay. Otherwise a second compaction at a lower revision could be logged, and no replica
-	// could apply it.
+	// NB: a compaction takes effect only some time after its log entry is applied. Compacted must return the new
+	// revision as soon as the entry is applied. Otherwise a second compaction at a lower revision could be logged, and
+	// no replica could apply it.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -136,8 +136,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Reset the cache instead of updating it. If the entry has many keys, adding them would evict everything else.
-		// If it has a bulk delete, the cached versions are stale.
+		// Empty the cache of key metadata instead of updating it. If the entry has many keys, adding them would evict
+		// everything else. If it has a bulk delete, the cached metadata may be stale.
 		e.w.heads.reset()
 	}
 	if done.bulk {

@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps each such lease to the
-	// groups, other than core, that may attach keys to it.
+	// joined maps a lease's ID to the groups, other than core, that may attach keys to the lease. It holds only the
+	// leases for which this batch has changed that list. For those leases, it overrides Leases.Groups.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,8 +58,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: start from the revision that clients can see. Groups outside this batch may already have applied later
-		// revisions, but the groups in this batch have not.
+		// NB: start from the revision that clients can see, not from c.base. c.base may be higher, but only because of
+		// changes in groups outside this batch.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()

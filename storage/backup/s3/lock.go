@@ -16,8 +16,8 @@ import (
 )
 
 // A lock is an object named "locks/<use>-<random>". Its holder rewrites it periodically. A process first writes its own
-// lock, and then lists the others. So if two locks conflict, at least one process sees both. The age of a lock is
-// measured by the bucket's clock, so the clocks of the writers do not matter.
+// lock, and then lists the others. So if two processes lock at the same time, at least one of them sees the other's
+// lock. The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
 //
 // A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss, but
 // backup.Repository.Prune is safe even if the loss goes unnoticed.
@@ -116,7 +116,7 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 }
 
 // checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
-// firstListing is the result of a call of listLocks that was made before l was written.
+// firstListing holds the locks that listLocks returned before l was written.
 func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
