@@ -18,8 +18,8 @@ type Router interface {
 //   - for a Mirror, all groups.
 //   - for any other request, the core group.
 //
-// A group must join a lease before it attaches keys to it (see [Leases]), and joining involves the core group. Needs
-// does not detect that a put requires a join. Evaluating such a put returns ErrMultiGroup.
+// A group must join a lease before it attaches keys to that lease (see [Leases]). A put that requires a join also
+// touches the core group, but Needs does not detect this. Evaluating such a put returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

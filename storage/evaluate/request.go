@@ -76,9 +76,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Config.Next can return less than the provisional revision. This happens if another member has become the
-	// sequencer without this member noticing, and the state already contains the new sequencer's changes. It is
-	// harmless, because this request's log entry will be dropped.
+	// NB: Config.Next can return less than the provisional revision, hence the max. This happens if this member has
+	// applied the changes of a new sequencer, but has not yet noticed that it was replaced. The revision chosen here
+	// then does not matter, because this request's log entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -110,8 +110,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report the revision just before the transaction's own
-		// (r.main). That revision may belong to another group, but it is visible whenever r.main is.
+		// This op ran before the transaction's first change, so report the revision before the transaction's. Another
+		// group may have taken that revision, but clients can see it whenever they can see r.main.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {

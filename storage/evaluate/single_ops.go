@@ -206,8 +206,8 @@ func (r *request) checkRange(g *Range) error {
 		return err
 	}
 	// A read at an explicit revision sees only applied changes, so it must wait for the changes in flight at or below
-	// that revision. Only this request's own [stage] can hold such changes. In any other [Evaluator] or [MultiGroup],
-	// the changes in flight have revisions above r.head.
+	// that revision. It is enough to check r.s: the changes in flight of any other [Evaluator] or [MultiGroup] have
+	// revisions above r.head, and the read's revision is at most r.head.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

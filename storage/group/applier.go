@@ -42,8 +42,8 @@ type task struct {
 	snapshot *Incoming
 }
 
-// appliedEntry identifies a log entry that the applier accepted. The applier skips an entry that is a duplicate, is out
-// of order, or belongs to an ended epoch.
+// appliedEntry identifies a log entry that took effect. Duplicates, entries that are out of order, and entries of an
+// ended epoch take no effect (see [applier.add]).
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
@@ -203,8 +203,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	answered := 0
 	var later []*Proposal
 	// Remove the entries from a.flight only after their effects are readable. A request that changes nothing is
-	// answered as soon as the entries ahead of it leave a.flight. Its answer may reflect their effects, so it must not
-	// be sent before other reads can see them.
+	// answered as soon as the entries ahead of it leave a.flight, and its answer may reflect their effects. A client
+	// that has received such an answer must also see those effects in its next read.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -236,8 +236,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether an entry may be so large that it must be applied in a batch of its own. The last piece of a
-// split entry always counts as large.
+// isLong reports whether an entry may be so large that it must be the first of its batch (see [mvcc.Store.IsLong]).
+// The last piece of a split entry always counts as large.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

@@ -208,20 +208,20 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter. If so,
-// this replica can vote for that member without comparing logs. That is safe because the member has all of this
-// replica's committed entries on disk.
+// isLastVoter reports whether member id is the group's only voter, and this replica has been removed from the group.
 //
-// The member still needs this vote if it has not learned that the removal is committed. A removed replica never
-// campaigns, so refusing the vote would leave the group without a leader forever (testdata/last-voter.txt).
+// If so, this replica votes for that member without comparing logs. This is safe, because the member has all of this
+// replica's committed entries on disk. It is also necessary: the member needs the vote until it learns that the removal
+// is committed. A removed replica never campaigns, so a refusal would leave the group without a leader forever
+// (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The configuration r is stale if the log holds an unapplied configuration change. This can happen on a joining
-	// member. The search below sees only written entries, so return false while writes are pending. The candidate will
-	// ask for the vote again.
+	// r is stale if the log holds an unapplied configuration change, as it can on a joining member. So search the log
+	// for such a change. The search sees only written entries, so return false while writes are pending. The candidate
+	// will ask for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -17,7 +17,8 @@
 //
 // If this replica leads, the loop begins a new entry only when the group has no append under way.
 // Requests that arrive during a sync go into the next entry. So batches grow with the load, and an idle
-// member answers after one sync. If another replica leads, up to four entries may be in flight.
+// member answers after one sync. If another replica leads, this replica forwards its entries to the leader,
+// and up to four of them may be in flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
 // A long entry is logged in pieces, and entries of other groups pass between them.
@@ -43,13 +44,16 @@
 //
 // # Invariants
 //
-//  1. Only the sequencer evaluates requests, and only after it has applied its epoch's fence in this group
-//     (docs/protocol.md, 3). So an entry's effects are applied to the state that they were evaluated against.
-//     Each entry carries its epoch and its number within that epoch. A replica drops an entry unless it is the
-//     next entry of the most recently fenced epoch.
+// The sequencer is the member that leads the core group, and an epoch is its term in that role. The first entry of
+// an epoch in each group is called the fence (docs/protocol.md, 3).
+//
+//  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
+//     evaluates requests, and only after it has applied its fence in this group. Each entry carries its epoch
+//     and its number within that epoch. A replica drops an entry unless it is the next entry of the latest
+//     fence's epoch.
 //  2. A caller is answered after this replica has applied the caller's entry. A request that changed nothing
-//     has no entry, and its answer waits for two things. Every entry that its evaluation saw must be applied,
-//     and the epoch must be confirmed after the evaluation.
+//     has no entry, and its answer waits for two things. Every entry that its evaluation saw must be applied.
+//     And after the evaluation, a quorum must confirm that this member is still the sequencer.
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //

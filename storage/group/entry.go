@@ -10,7 +10,7 @@ import (
 )
 
 // An entry's data begins with a format byte, a kind byte, and some varints. This layout is part of the log's format,
-// and should not be changed.
+// and should not be changed. The kind determines the fields after the first two bytes:
 //
 //	fence       epoch
 //	effects     epoch | number | effects
@@ -19,6 +19,9 @@ import (
 //	piece       epoch | number | pieces before it | S2 of the next bytes
 //	end         epoch | number | pieces before it | S2 of the last bytes
 //
+// Here "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
+// entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
+//
 // If the format byte is entryFormat, the remaining bytes are laid out as shown above. If it is
 // compressedFormat, they have the same layout, but are compressed with S2. Compression halves the size of
 // Kubernetes' data in the log and on the network.
@@ -26,9 +29,6 @@ import (
 // An entry that is too long is split into entries of the kind "piece", followed by one of the kind "end". Each
 // of them has the original entry's epoch and number. Once decompressed and joined, they give the original
 // entry's uncompressed data (pieces.go).
-//
-// In the table, "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
-// entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
 const (
 	entryFormat      = 1
 	compressedFormat = 2

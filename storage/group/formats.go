@@ -2,10 +2,12 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/clock"
 
-// Formats is a format level. It covers the members' logs, their messages, and the cluster's data in the core group. A
-// binary that supports a level also supports all lower levels. Members of different versions run side by side during an
-// upgrade, and a member stops if it receives a format that it cannot read. So a new format is written only once every
-// member, including learners, has committed to reading it (see storage/member).
+// Formats is a format level: a version number for the formats of the members' logs, their messages, and the cluster's
+// data in the core group. A binary that supports a level also supports all lower levels.
+//
+// Members of different versions run side by side during an upgrade, and a member stops if it receives a format that it
+// cannot read. So a new format is written only once every member, including learners, has promised to read it (see
+// storage/member).
 //
 // To add a format:
 //

@@ -188,9 +188,8 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the number of requests that dropAbandoned left in the queue at its last scan. dropAbandoned scans again
-	// once the queue is twice that long. Each tick resets kept to 0, because a queue that is more than half full could
-	// never double.
+	// kept is the length of the queue after dropAbandoned last scanned it. dropAbandoned scans again once the queue is
+	// twice that long, or after a tick, which resets kept to 0.
 	kept int
 	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
 	unconfirmed map[*unconfirmed]struct{}
@@ -390,8 +389,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. Otherwise it waits for the queue to double, and a
-	// queue that is more than half full cannot double.
+	// Reset g.kept, so that dropAbandoned scans the queue again. It otherwise waits for the queue's length to double,
+	// which cannot happen once the queue is more than half full.
 	//
 	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
 	g.kept = 0
@@ -556,10 +555,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A leader proposes a configuration
-	// change only after the previous one has committed. So each change arrives with a commit index that covers the
-	// previous change. After a restart, a member therefore knows that all changes in its log are committed, except
-	// perhaps the latest.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). They require that a restarted member
+	// knows every configuration change in its log to be committed, except perhaps the latest. This holds because a
+	// leader proposes a change only after the previous one has committed. So each change is written together with a
+	// commit index that covers the previous change.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -128,8 +128,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state's term to at least the term at which the log begins. Raft assumes that the hard state
-	// already holds that term, and never asks to write it.
+	// Raise the hard state's term to at least the term of the entry just before the log's first. Raft assumes that the
+	// hard state already holds that term, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}

@@ -21,8 +21,11 @@ import (
 // Dropping the entries after the snapshot is safe. Raft restores a snapshot only if the log lacks
 // the snapshot's last entry, so any later entries are from another leader and were never committed.
 //
-// Raft hands out no entries to apply between the two steps. So a crash between them leaves two signs: the
-// state's applied index and term still equal the marker's, and the log has no entry with that index and term.
+// A crash between the two steps leaves two signs:
+//
+//   - The state's applied index and term equal the marker's, because no entry is applied between the steps.
+//   - The log has no entry with that index and term.
+//
 // If finishRestore finds both signs, it does step 2. In any other case, a log that lags its state is damaged.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
@@ -46,8 +49,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The store was restored from a snapshot. A replica always bootstraps its log before it receives a snapshot (see
-	// BeginEmpty). So if the log is not bootstrapped, the replica has lost its log, and with it the record of its vote.
+	// The store was restored from a snapshot, so the log must have been bootstrapped before (see BeginEmpty). If it is
+	// not, the replica has lost its log, and with it the record of its vote. Restarting the log would hide that loss.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}

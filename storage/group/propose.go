@@ -153,9 +153,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the term has changed, because the leader may have sent a stale commit index with this entry.
-			// A new leader's commit index can be stale until it commits an entry of its own term. If term equals
-			// appliedTerm, the leader had already committed such an entry.
+			// Try again if this entry's term is not appliedTerm, because the entry may have come with a stale commit
+			// index. A new leader's commit index can be stale until it commits an entry of its own term. Only the
+			// leader of appliedTerm is known to have done so before the call.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -387,7 +387,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	// Confirm that this member still leads the core group. If it does not, a new sequencer may have acknowledged writes
 	// that these requests did not see.
 	//
-	// Waiting for an entry in flight to commit is not enough, because the entry can commit even after such writes.
+	// The commit of an entry in flight would not confirm this, because the entry can commit even after such writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -403,8 +403,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	})
 }
 
-// unconfirmed holds requests that changed nothing. Their answers wait until the core group confirms that this member is
-// still its leader.
+// unconfirmed holds requests that changed nothing. Their answers wait until a quorum confirms that this member is still
+// the sequencer (see [Group.answerUnchanged]).
 type unconfirmed struct{ proposals []*Proposal }
 
 func (u *unconfirmed) fail(err error) {

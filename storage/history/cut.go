@@ -200,8 +200,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside a.do. It reads the member's state, so it must finish before forEachRow returns. A
-		// function passed to a.do can still be running after a.do has returned an error.
+		// Call findReplacing outside a.do, because a function passed to a.do can outlive the call if a.do fails.
+		// findReplacing reads the member's state, so it must finish before forEachRow returns.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}

@@ -4,9 +4,10 @@
 // The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it fails,
 // or its disk is full, the member continues without it.
 //
-// Client writes do not touch the history. The state holds each version until a compaction frees it. The background
-// scrub then passes the version to the history before it deletes it. A scrub reads many versions at once in key order,
-// which is also the history's order, so versions are streamed into new tables without being buffered.
+// Client writes do not touch the history. The state holds each version until a compaction frees it. A background task,
+// the scrub ([mvcc.Store.Scrub]), then copies the version to the history and deletes it from the state. A scrub reads
+// many versions at once in key order, which is also the history's order. So the versions are streamed into new tables
+// without being buffered.
 //
 // storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the requests
 // that show which user made each change.
@@ -43,8 +44,8 @@
 //
 // # Invariants
 //
-//  1. If a key has a history, each of its versions is stored durably in the history before a scrub deletes it.
-//     If a version cannot be stored, Store.Covered omits the revision that replaced that version.
+//  1. If the history is turned on for a key, each version of the key is durable in the history before a scrub
+//     deletes it. If a version cannot be stored, Store.Covered omits the revision that replaced that version.
 //  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
 //     history or in the state.
 //  3. If scrubs pass the same version to the history twice, the same row is written both times.

@@ -83,8 +83,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 		}
 		if len(all) == 0 {
 			// The group has recorded no revision times, so file the versions under the current slot. This happens if
-			// the group has had no write since the recording began, for example after a restore. If the versions really
-			// belong to an earlier slot, ReadSince still finds them, because it reads all later slots too.
+			// the group has had no write since the cluster began to record times, for example after a restore. The
+			// versions may belong to an earlier slot, but ReadSince still finds them: it reads all later slots too.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -177,7 +177,7 @@ func (a *Store) checkSpace() error {
 }
 
 // hasSpace reports whether leastSpace would remain free after writing the given number of bytes. It returns true if the
-// free space cannot be measured, because its callers drop versions if there is no space.
+// free space cannot be measured, because false would make its callers drop versions.
 func (a *Store) hasSpace(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
 	return err != nil || !known || left >= leastSpace+bytes

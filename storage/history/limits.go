@@ -46,8 +46,8 @@ type classes struct {
 	pieces []piece
 }
 
-// maxBytes returns the limit on the history's total size on disk. It is the MaxBytes of the common limits or, if that
-// is 0, the sum of the per-resource limits.
+// maxBytes returns the limit on the history's total size on disk. This is Config.Limits.MaxBytes or, if that is 0, the
+// sum of the per-resource limits.
 func (c *classes) maxBytes() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n

@@ -220,8 +220,8 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. A scrub moves compacted versions to the
-// history. MakeRoom is called between the scrub's steps, so that the history never grows far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a scrub
+// ([mvcc.Store.Scrub]), which adds versions to the history. So the history never grows far beyond the limit.
 func (a *Store) MakeRoom(ctx context.Context) {
 	if !a.grown.Swap(false) {
 		return

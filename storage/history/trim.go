@@ -17,8 +17,8 @@ import (
 //   - 0 means that no version is missing.
 //   - [Latest], which is after all real times, means that the history is turned off for the class.
 //
-// A resource with its own limits forms its own class. Its row stays if the operator removes the limits, because they
-// may be set again.
+// A resource with its own limits forms its own class. If the operator removes those limits, the class's row stays,
+// because the operator may set them again.
 
 // retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
@@ -116,7 +116,7 @@ func (a *Store) Trim(ctx context.Context) error {
 // trim deletes old versions, one whole time [slot] at a time. If only part of a slot needs to go, trim stops and
 // returns a [cut] that describes this part. The caller must then delete the part.
 //
-// If skipCut is set, trim deletes the first such slot entirely, and continues.
+// If skipCut is set, trim does not return the first cut. It deletes that whole slot instead, and continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {

@@ -223,10 +223,11 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that lack their part of a multi-group change that another group has
-// applied. Their logs might not have that part either.
+// Incomplete returns the names of the groups in which a multi-group change is missing: another group has applied its
+// part of the change, but these groups have not. Their parts might not be in their logs either.
 //
-// NB: core stores only its last decision. Incomplete misses a group that lacks only its part of an earlier one.
+// NB: the core group stores only the last multi-group change that it decided. So Incomplete misses a group that lacks
+// only its part of an earlier change.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()

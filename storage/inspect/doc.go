@@ -13,7 +13,7 @@
 //
 // The package shows the state as a starting member finds it, before it applies the log. After a
 // crash some log entries may be missing from the state ([Group.Unapplied]). Even after a clean stop,
-// only some groups may have a multi-group change ([Dir.Incomplete]).
+// a multi-group change may be applied in some groups but not in others ([Dir.Incomplete]).
 //
 // A Dir is not safe for concurrent use.
 package inspect

@@ -3,8 +3,9 @@
 // group.
 //
 // A [Space] does not choose revisions. The caller must choose one that this member has fully applied in all groups that
-// the read touches: the member's closed revision, or a revision given by the sequencer (docs/protocol.md, 5). The
-// evaluation of a request may also read a group's newest state, but only while it holds that group.
+// the read touches. This is either the member's closed revision, up to which it has applied the changes of all groups,
+// or a revision given by the sequencer (docs/protocol.md, 5). The evaluation of a request may also read a group's
+// newest state, but only while no other request can change that group (see group.Group.Hold).
 //
 // # Invariants
 //

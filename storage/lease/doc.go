@@ -6,8 +6,8 @@
 //
 //   - Effects from the log, on every member and in log order: [Lessor.Granted], [Lessor.Revoked],
 //     [Lessor.Checkpointed]. They are idempotent, so a replay does no harm.
-//   - The work of the primary, which is core's leader between [Lessor.Promote] and [Lessor.Demote]:
-//     [Lessor.Renew], [Lessor.TimeToLive], and the expiry loop (see [Lessor.Wait]).
+//   - The work of the primary: [Lessor.Renew], [Lessor.TimeToLive], and the expiry loop (see [Lessor.Wait]).
+//     The primary is the core group's leader, from [Lessor.Promote] until [Lessor.Demote].
 //
 // # Invariants
 //
@@ -16,8 +16,8 @@
 //     or else its full TTL, plus an extension.
 //  2. A lease that [Lessor.Expired] has returned is not renewed until the next Promote or the end of a Pause,
 //     because its revocation may already be in the log. A late renewal waits for the outcome.
-//  3. A checkpoint cannot undo a later renewal. A renewal waits for a checkpoint of its lease that
-//     is in flight, and requests a reset if a checkpoint exists or may exist.
+//  3. A checkpoint cannot undo a later renewal. [Lessor.Renew] waits for any checkpoint of the lease that
+//     is in flight. If a checkpoint is or may be stored, Renew tells its caller to clear it.
 //  4. Leases expire only on the primary.
 //
 // # Time

@@ -161,8 +161,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// The lease has been renewed, so postpone its checkpoint. Even without one, a new primary would not give
-			// the lease more time than it has left now.
+			// Postpone the checkpoint, because it would not shorten the lease. A new primary would start from
+			// effectiveTTL, and the lease has at least that much time left, for example after a renewal.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -80,8 +80,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// The two members route keys to groups differently. The peer knows of no member that has served clients, so
-		// either of the two may have the wrong flags. Keep asking until one of them has formed a cluster.
+		// The two members route keys to groups differently. As far as the peer knows, no member has served clients yet,
+		// so it is unclear which of the two has the wrong flags. Keep asking until one of them has formed a cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
 		}

@@ -132,8 +132,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 // maxBulkTries limits the attempts to take a checkpoint that holds no bulk deletes. After that many attempts, a
 // checkpoint with bulk deletes is accepted.
 //
-// Such a checkpoint is a problem only if an older release restores it. That release leaves the bulk deletes active, so
-// they also delete keys written after the restore. This release removes them in [mvcc.Adopt].
+// Bulk deletes in a checkpoint are a problem only if an older release restores it. That release leaves them active, so
+// they also delete keys written after the restore. This release removes the bulk deletes in [mvcc.Adopt].
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

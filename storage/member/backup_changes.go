@@ -31,12 +31,12 @@ type lineage struct {
 	// Moment distinguishes two histories that have the same Cluster and Origin, even after a compaction. Such histories
 	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters when the [backup.Mark] was made. It is used to detect a restart with
-	// --force-new-cluster, which removes the other members and can lose changes older than the mark in any raft group.
-	// checkMark returns ErrDiverged if more than half of these voters have been removed.
+	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if more than
+	// half of them have been removed since. That is the sign of a restart with --force-new-cluster, after which any
+	// raft group may lack changes that are older than the mark.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases says where the next change set starts reading lease changes in the member's [leaseJournal]. It does not
-	// identify the cluster's history, so checkMark ignores it.
+	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
+	// changes. It does not identify the cluster's history, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -47,9 +47,9 @@ type lineage struct {
 //
 // REQUIRES: the caller keeps the databases open with [env.hold].
 //
-// REQUIRES: the caller took the [leaseJournal] cursor before it chose rev. The next change set lists the lease changes
-// from that cursor on. With a later cursor, a lease change could be missing from both the full backup at rev and the
-// change sets after it. A restore would then lose the change.
+// REQUIRES: the caller took the cursor into the [leaseJournal] before it chose rev. The next change set (see
+// WriteChanges) lists the lease changes from that cursor on. With a later cursor, a lease change could be missing from
+// both the full backup at rev and the change sets after it. A restore would then lose the change.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{

@@ -146,8 +146,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members twice this member's hashing time, plus the request timeout. They hash in parallel with
-	// this member, so the timer excludes the time already spent.
+	// Allow the other members twice this member's hashing time, plus the request timeout. They began hashing together
+	// with this member, so one hashing time has already passed when the timer starts.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -126,9 +126,9 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the ratio of the log's memtable size to the state's memtable size. The state's memtable is
-	// smaller, so it fills up and is flushed first. The log is truncated after each flush of the state, so most log
-	// entries are dropped while still in the log's memtable.
+	// logMemTables is the ratio of the log's memtable size to the state's, if the raft logs are stored in Pebble. The
+	// state's smaller memtable is flushed first, and the log is truncated after each such flush. So most log entries
+	// are dropped while still in the log's memtable.
 	logMemTables = 2
 )
 

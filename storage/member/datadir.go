@@ -219,8 +219,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// A member of a new cluster starts at the format level [group.LogFileFormats]. A member that joins an existing
-	// cluster takes that cluster's level instead (see bindDir). It can then still be downgraded to the release that the
-	// other members run.
+	// cluster takes that cluster's level instead (see bindDir), so that it can still be downgraded to the release that
+	// the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -338,8 +338,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// hasRows is true if log/ still holds the database in which older formats keep the raft logs. Newer formats
-		// keep them in raft/, but raft/ is allowed to be missing while that database exists.
+		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows is
+		// true if that database still exists. In that case raft/ is allowed to be missing.
 		//
 		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, as it is
 		// before a joining member's first start.
@@ -495,8 +495,9 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for a parent directory that it has not changed. It syncs that directory only in case an
-// earlier process changed it and was killed. But that process presumably could not change the directory either.
+// makeDir ignores such an error for a parent directory that it has not changed. It syncs that parent only as a
+// precaution, in case an earlier process changed it and was killed before the sync. If this process cannot sync the
+// parent, the earlier one presumably could not change it.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
