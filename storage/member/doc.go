@@ -2,6 +2,10 @@
 // starts the groups, and connects them to the shared parts: the sequencer, the leases, compaction, and
 // the changes for watchers. The gateway uses the storage through this package.
 //
+// The state is the database to which the raft logs are applied. The sequencer is the member that evaluates
+// requests and assigns revisions; it leads the raft group named core. A revision is closed on a member once
+// the member has applied every change up to it, in all groups.
+//
 // The raft logs are synced with every write. The state is not synced; a start brings it up to date from
 // the logs.
 //
@@ -69,18 +73,18 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps CatchUpEntries more entries, unless they occupy too many files. The state is flushed when
-//     a periodic check finds that a log could drop SnapshotCount entries.
+//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. The state is
+//     flushed when a periodic check finds that a log could then drop Config.SnapshotCount entries.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.
 //  4. A forwarded write is answered once this member's closed revision has reached the answer's revision.
-//  5. A compaction takes effect in all groups at once, when its revision is closed and published. The member
-//     starts to refuse reads of old versions before it deletes those versions, and before it installs a
-//     snapshot that lacks them.
+//  5. A compaction takes effect in all groups at once, when its revision is closed and published (its
+//     events have been passed on for the watchers). The member starts to refuse reads of old versions before
+//     it deletes those versions, and before it installs a snapshot that lacks them.
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
-//     every group has the same replicas as core. A member refuses a removed member only once the removal is
-//     durable in the refusing member's state.
+//     every group has the same replicas as core. A member makes a removal durable in its own state before it
+//     refuses connections from the removed member.
 //  7. The databases are closed when their last user has finished. Users other than workers call env.hold to
 //     keep the databases open. Close does not wait for calls that hang on a failed disk. Such calls keep the
 //     directory locked until the process ends (closing.go).

@@ -248,8 +248,8 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write, and blocks until it is done. It is the slow path, for writes that may have to wait
-// for something besides their commit.
+// serveWrite runs a forwarded write, and blocks until it is done. It is the slow path, for the writes that serveBatch
+// cannot complete in a [WriteBatch].
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // handOverLimit is how long a stopping member may take to transfer its leadership. Requests wait during the transfer.
-// Only a busy machine needs this long: an idle successor takes over at once.
+// The limit allows for a busy successor; an idle one takes over at once.
 const handOverLimit = 5 * time.Second
 
 // handover transfers the leadership of this member's groups to a successor.
@@ -148,8 +148,8 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	}
 }
 
-// announceStop tells the other members that this member is stopping. It waits until they have received the answers to
-// their forwarded requests.
+// announceStop tells the given members that this member is stopping. It waits until they have received the answers to
+// the requests that they forwarded to this member, but for at most an election timeout.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()

@@ -27,10 +27,10 @@ type HashResult struct {
 	Revision, HashRevision, CompactRevision int64
 }
 
-// HashKV returns a checksum of this member's history up to rev. A rev of 0 means the newest revision.
+// HashKV returns a checksum of this member's key versions up to rev. A rev of 0 means the newest revision.
 //
-// If the last compaction was at rev, HashKV returns the result that it would have returned before that
-// compaction, including CompactRevision. The member forgets that earlier result when it restarts.
+// If the last compaction was at rev, HashKV returns the result that it would have returned before that compaction,
+// including CompactRevision. This holds only until the member restarts.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)

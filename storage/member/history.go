@@ -114,8 +114,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision whose timestamp is after at.Time. The result must be below that revision,
-		// because all groups share one sequence of revisions.
+		// Find the group's first revision whose timestamp is after at.Time. All groups share one sequence of revisions,
+		// so the revision that was current at that time must be lower.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -137,11 +137,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime raises h.Since if the requested time t is older than this member's oldest timestamp. That tells the
-// caller that the history is incomplete.
+// noteUnknownTime raises h.Since if the requested start time t is older than this member's oldest timestamp. That tells
+// the client that the history is incomplete.
 //
-// This is needed because revisionAt resolves such a time to the last revision before the oldest timestamp. That
-// revision may have been written long after t.
+// revisionAt resolves such a time to the last revision before the oldest timestamp. That revision may have been written
+// long after t, so the result can lack versions that the client asked for.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -153,8 +153,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's oldest timestamp, m, is later than t. Mark the history before m as incomplete in either case:
-		//   - Timestamps start at m: revision h.From has none, and m belongs to the next revision.
+		// The group's oldest timestamp, m, is later than t. Mark the history before m as incomplete if either holds:
+		//   - Timestamps start at m: revision h.From has none, and m belongs to revision h.From+1.
 		//   - m is older than timesHorizon, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time

@@ -83,8 +83,8 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions first calls the begin callback once. It then calls the emit callback for each version, ordered by
-// key and then from oldest to newest. emit may retain its argument.
+// Versions reads the versions that r selects. It calls begin once, and then calls emit for each version, ordered by key
+// and then from oldest to newest. emit may retain its argument.
 //
 // The versions include deletions after r.From. They also include compacted versions that the history still has.
 func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
@@ -99,8 +99,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
 	// For a single key, call begin only after reading the first page of versions (see [window]). begin receives
-	// h.Since, the revision from which the history is complete. The delay lets h.Since account for any versions that
-	// the history drops during the read.
+	// h.Since, the revision from which the history is complete. If the history drops versions while that page is read,
+	// h.Since then reflects the loss.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -308,7 +308,7 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
 				// out, look up the key's first version after w.head.From:
 				//
-				//   - If there is none, drop v. It has been replaced, and that must have happened during the gap.
+				//   - If there is none, drop v. The history holds only replaced versions, so v ended in the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				//

@@ -47,8 +47,9 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in the window. It returns [history.ErrNextSlot] if key sorts after the window's
-// end, because no later key can belong either. That error makes the reader skip the rest of the current time slot.
+// has reports whether a version belongs in the window. If key sorts after the window's end, has returns
+// [history.ErrNextSlot]. The history store reads each time slot in key order, and that error makes it skip the rest of
+// the slot.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot

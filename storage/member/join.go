@@ -67,8 +67,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 }
 
 // awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
-// member list. Right after a crash, the list can be stale and lack all client URLs. [hasServed] would then report false
-// for every member.
+// member list. Right after a crash, the list can be stale and lack all client URLs. Another member that received such
+// a list would conclude that no member has ever served clients (see [hasServed]).
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {

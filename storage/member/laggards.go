@@ -24,8 +24,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause caps the backoff after a snapshot fails slowly. The leader waits at least as long as the failed
-	// attempt took, up to this cap.
+	// maxCostlyPause limits the extra backoff for slow failures. After a failed snapshot, the leader waits at least as
+	// long as the attempt took, up to maxCostlyPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -155,7 +155,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 // updateProgress records raft's progress for each lagging replica. It stops tracking the replicas that have caught up
 // or are gone.
 //
-// A replica that has reached caughtUpIndex needs no tracking, because the leader keeps the later log entries anyway.
+// caughtUpIndex is the index after which the leader keeps the log entries anyway, so a replica that has reached it
+// needs no tracking.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -103,8 +103,8 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == g.id.MemberID:
 	case leaderless:
-		// Wait two extra election timeouts before the next attempt. If this member's log is behind, it cannot win, and
-		// the pause lets the other members elect a leader.
+		// The group has no leader, so campaign. Delay the next attempt by two extra election timeouts: if this member's
+		// log is behind, it cannot win, and the others need time to elect a leader.
 		g.ticksSinceMove[i] = -2 * g.cfg.ElectionTicks
 		if !g.promises.lagsIn(i) {
 			r.RequestLeadership(true)

@@ -221,8 +221,8 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	wg.Wait()
 }
 
-// demote stops the expiry of leases at the end of an epoch. It also cancels the pending revocations, because
-// the next epoch extends every lease, and clients may then renew the leases that had expired.
+// demote stops the expiry of leases when this member stops being the sequencer. It also cancels the pending revocations
+// of expired leases, because the next sequencer extends every lease, and clients may then renew them.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {

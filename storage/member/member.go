@@ -60,7 +60,7 @@ type Member struct {
 }
 
 // newMember creates and connects the parts of a member, without any I/O. A part depends only on the parts created
-// before it, except that seq calls back into Member to serve a request.
+// before it, except that the [sequencerLink] calls back into Member to serve a request.
 func newMember(cfg Config) *Member {
 	cfg.complete()
 	e := &env{cfg: cfg, metrics: newMetrics(cfg.Registerer), began: cfg.Clock.Now(), failed: make(chan struct{})}

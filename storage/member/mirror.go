@@ -14,8 +14,9 @@ const (
 
 // loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
 //
-// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new
-// value. Earlier requests may still be in flight. An [evaluate.Mirror] request waits for them to finish.
+// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new value
+// of m.mirroring. Requests that were evaluated with the old value may still be in flight. An [evaluate.Mirror] request
+// waits for them to finish.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -26,8 +27,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the revision at which the source of a migration was compacted, or 0. The migration has copied
-// only some of the versions up to that revision.
+// mirrorBase returns the highest revision at which a migration found its source cluster compacted, or 0. Versions below
+// that revision may be missing here, because the migration could not copy them.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

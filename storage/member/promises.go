@@ -8,8 +8,8 @@ import (
 )
 
 // The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4). A
-// promise names a revision, and the log index that each group must apply to reach it. The receivers use the newest
-// promise to determine how far their replicas lag.
+// promise names a revision, and the log index that each group must apply to reach that revision. The receivers use the
+// newest promise to determine how far their replicas lag.
 type promises struct {
 	*env
 	backend *backend

@@ -116,8 +116,8 @@ func (m *Member) RangeStream(
 
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// The sequencer need not confirm that it is still the sequencer if the read is serializable, or if there is no
-	// other voter.
+	// Fast path on the sequencer. It skips the check that this member is still the sequencer, which is unnecessary if
+	// the read is serializable or if there is no other voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil

@@ -27,9 +27,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer can often read without waiting, because it has applied every write that it acknowledged. The
-	// groups being read must have applied every change up to the highest revision that this member may have shown to
-	// clients. Other groups can still lag behind (see [revline.Line.Closed]).
+	// This member may have reported a revision to clients that is not closed yet. A former sequencer has applied every
+	// write that it acknowledged, so it can often read at that revision without waiting. Only the groups being read
+	// must have applied every change up to it; other groups may still lag.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
@@ -84,16 +84,16 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether this member has stopped catching up, so that a read should not wait for it. It watches the
-// closed revision: the revision up to which this member has applied every change.
+// isStuck reports whether this member has stopped catching up, so that a read should not wait for it. It measures
+// progress by the closed revision, up to which this member has applied every change.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
-	// The member is stuck if either of these holds:
+	// The closed revision has stalled. The member is stuck if either of these holds:
 	//
-	//   - The closed revision has not advanced for an election timeout, and this member is not the sequencer.
+	//   - The stall has lasted an election timeout, and this member is not the sequencer.
 	//   - No quorum is reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true

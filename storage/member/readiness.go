@@ -92,8 +92,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. After a timeout the caller would retry with a newer log position, so a lagging member
-	// might never reach its target.
+	// Wait without a timeout. After a timeout the caller would retry and get a newer point p, so a lagging member might
+	// never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

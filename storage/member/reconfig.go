@@ -209,14 +209,14 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry waits until each group has committed one more entry after the membership change. After a crash, a
-// member that finds this extra entry in its log knows that the change is committed, and can use the new
-// membership. So even if all members are killed right after the change is acknowledged, any majority of the new
-// membership can elect a leader.
+// commitExtraEntry proposes an empty entry in each group after a membership change, and waits until it is applied. If
+// the quorum is lost during the wait, commitExtraEntry gives up after an election timeout.
 //
-// If the quorum is lost during the wait, commitExtraEntry gives up after an election timeout.
+// A member stores its commit index when it appends an entry. So after a crash, a member that has the extra entry knows
+// that the change is committed, and can use the new membership. Even if all members are killed right after the change
+// is acknowledged, any majority of the new membership can then elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Skip the wait in a cluster of two, because its only majority is both members.
+	// Skip the wait if there are at most two voters, because every majority then includes all of them.
 	//
 	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer will
 	// then soon lose its leadership, and it must acknowledge the change before that happens, as etcd does.
@@ -269,9 +269,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
 		// The sequencer must not remove itself, so first hand its role to another member.
 		//
-		// A removed member must keep running until the sequencer has applied the removal in every group, because the
-		// groups may still need its vote. Otherwise, in a cluster of two, the remaining member might never learn that
-		// the removal is committed.
+		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. A
+		// sequencer that removed itself could stop too early. In a cluster of two, the remaining member might then
+		// never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)

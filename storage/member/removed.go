@@ -30,8 +30,8 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make the removal durable in every group before refusing the removed member's connections. That member stops once
-	// it is refused, so no group can get its vote or learn its commit index afterwards.
+	// Flush the state, to make the removal durable in every group, before refusing the removed member's connections.
+	// That member stops once it is refused, so no group can get its vote or learn its commit index afterwards.
 	//
 	// Do not flush while a group still needs the removed member. The flush would erase the member's address from disk,
 	// and the group could not reach it after a restart.

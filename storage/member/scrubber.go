@@ -23,8 +23,8 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail holds the data needed to compute the hash at the last compaction. It is nil if there has been no
-	// compaction since the member started.
+	// tail lets HashKV return the checksum from before the last compaction (see [mvcc.HashTail]). It is nil if there
+	// has been no compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
 	// progressed is notified whenever more versions may have been deleted.
 	progressed notifier

@@ -18,9 +18,9 @@ type truncator struct {
 
 // These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
 //
-// The checks are infrequent because truncating a long log can force an early flush of the state. A flush costs several
-// syncs, and creates a table that Pebble must compact. A busy cluster needs no early flush, because its memtable soon
-// fills up.
+// A check that finds a long log flushes the state early, so that the log can be truncated. A flush costs several syncs,
+// and creates a table that Pebble must compact, so the checks are infrequent. A busy cluster needs no early flush,
+// because its memtable soon fills up.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -94,7 +94,7 @@ func (tr *truncator) truncate() error {
 // maxCatchUpBytes limits the disk space used to keep log entries for slightly lagging replicas.
 //
 // The limit counts the full size of the log files that these entries keep on disk. The groups share the log files, so
-// one old entry of a quiet group could otherwise pin all later writes of the other groups.
+// one old entry of a quiet group keeps all later writes of the other groups on disk too.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.

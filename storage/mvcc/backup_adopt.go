@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the key to the lease that it had at revision ad.At, if any. If the dropped version had the same lease, the
-	// code above has just deleted that attachment.
+	// Attach the key to the lease that it had at revision ad.At, if any. That row may be missing: the code above
+	// deletes it if the dropped version had the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err

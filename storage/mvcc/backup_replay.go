@@ -38,8 +38,8 @@ func (r *Replay) Version(v *Version) error {
 	return nil
 }
 
-// Moment stores the time of revision m.Revision in every group. Readers look up a version's time in the version's own
-// group, and m does not say which group that is.
+// Moment stores m.Time as the time of revision m.Revision. It does so in every group, because readers look up a
+// version's time in the version's own group, and m does not name that group.
 func (r *Replay) Moment(m Moment) error {
 	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
 	for _, g := range r.rows.groups {

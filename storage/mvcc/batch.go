@@ -317,8 +317,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex adds the missing rows of the revision index. It adds them all at once, rather than one with each version,
-// because a memtable inserts rows fastest in key order.
+// addIndex adds a row to the revision index for each event that has none yet. It adds the rows together, rather than
+// one with each version, because a memtable inserts rows fastest in key order.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -443,8 +443,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes or detached keys. It also deletes the lease attachments ('a' rows) in
-// b.detached, except those that a BulkDelete still needs.
+// commitBulk commits a batch that has BulkDeletes, or lease attachments ('a' rows) in b.detached. It deletes those
+// attachments, except the ones that a BulkDelete still needs.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()

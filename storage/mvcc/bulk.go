@@ -80,8 +80,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete at or before revision upTo deletes the version (key, mod). getLease returns
-// the version's lease, and is called only if needed.
+// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written at
+// revision mod. getLease returns the version's lease, and is called only if needed.
 func (l bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false

@@ -165,8 +165,8 @@ func (k *bulkKeys) close() error {
 // total size from what the raft log entry records. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: the keys of a bulk delete do not match the count or size in its raft log entry")
 
-// WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more
-// remain. Any goroutine may call it. It blocks the applying goroutine while it writes.
+// WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more remain. Any goroutine may
+// call it. While it writes, [Batch.Commit] has to wait.
 func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err error) {
 	if len(s.pending()) == 0 {
 		return false, nil

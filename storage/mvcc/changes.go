@@ -10,10 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change in span during the main revisions [from, to]. The events are in revision order,
-// and have no PrevKv. The range may end at any revision that is visible to readers.
+// Changes calls fn for every change in span during the main revisions [from, to]. The events are in revision order, and
+// have no PrevKv. The last revision may be any revision that is visible to readers.
 //
-// If the range starts below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails,
+// If the revisions start below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails,
 // Changes stops and returns that error.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
@@ -49,8 +49,9 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
-// HasApplied reports whether the store's changes in the revisions of the encoded effects are exactly the changes that
-// the effects make. It returns ErrCompacted if a compaction might have removed some of them.
+// HasApplied reports whether the store has applied the given encoded [Effects]. At the revisions that the effects
+// create, the store must hold exactly their changes. HasApplied returns ErrCompacted if a compaction might have removed
+// some of those changes.
 //
 // REQUIRES: the effects create a revision, and change only keys. No Scrub is running.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {

@@ -9,10 +9,11 @@ import (
 
 // Effects is a list of changes in the order in which they are applied. It is the payload of a raft
 // entry. Its encoding is part of the log's format, and should not be changed; a kind may be added.
-// Numbers are varints. Byte strings are preceded by their length.
+// Each change is a byte for its kind, followed by the fields below. Numbers are varints. Byte strings are
+// preceded by their length.
 //
-//	put         sub, key, create, version, lease, lease before, value
-//	delete      sub, key, lease before
+//	put         sub, key, create, version, lease, previous lease, value
+//	delete      sub, key, previous lease
 //	revision    main revision of the puts and deletes that follow
 //	grant       lease, TTL
 //	revoke      lease

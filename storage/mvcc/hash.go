@@ -41,8 +41,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// Choose the anchor revision, to match etcd's hash. A version at or below the compacted revision is hashed only if
-	// it is still live at the anchor. The anchor is normally rev. If no key exists at rev, it is the compacted
+	// As in etcd, a version at or below the compacted revision is hashed only if it is still live at a certain
+	// revision, the anchor. The anchor is normally rev. If no key exists at rev, the anchor is the compacted
 	// revision.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
