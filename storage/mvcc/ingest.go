@@ -19,27 +19,27 @@ const ingestPrefix = "ingest-"
 // maxTableBytes is the approximate maximum size of a table that an Ingest writes.
 const maxTableBytes = 64 << 20
 
-// Ingest writes the chunks of an Export to new tables, and replaces a group's state with them. It holds at most the
-// blocks of one table in memory. It is not safe for concurrent use, and only the applying goroutine may call Commit.
+// Ingest receives a raft snapshot. It writes the chunks of an [Export] to new sstables, and replaces a group's state
+// with them. It holds at most the blocks of one sstable in memory. It is not safe for concurrent use, and only the
+// applying goroutine may call Commit.
 //
 // # The order of Commit
 //
-//  1. Commit blocks Scrub. Otherwise a step of Scrub could act on rows that no longer exist, and overwrite
+//  1. Commit blocks [Store.Scrub]. Otherwise a step of Scrub could act on rows that no longer exist, and overwrite
 //     the scrubbed revision of the new rows with a lower one.
-//  2. The store starts to refuse reads below the new rows' scrubbed revision, because such reads could
-//     miss scrubbed versions. The old rows might still answer these reads, but a compaction above their
-//     revisions is already decided. Commit also adds the new rows' pending BulkDeletes to the store's
-//     list. Readers need these BulkDeletes, because the new rows may lack tombstones that the old rows
-//     have (Store.view).
+//  2. Commit prepares readers for the new rows. The store starts to refuse reads below [Ingest.Scrubbed], because
+//     the new rows may lack older versions. That is allowed, because a committed compaction already covers those
+//     revisions. Commit also adds the new rows' pending BulkDeletes to the store's list, so that readers skip the
+//     deleted keys whose tombstones the new rows lack (Store.view).
 //  3. The new rows replace the old ones, atomically and durably.
-//  4. Commit writes the member's closed revision again. That revision is still valid, because the new
-//     state has all changes of the old state. As with any batch, a crash may lose this write and all later
-//     batches.
+//  4. Commit writes back the member's closed revision ([Store.Closed]), which step 3 has erased. That revision is
+//     still valid, because the new state has all changes of the old state. As with any batch, a crash may lose this
+//     write and all later batches.
 //  5. The store reloads its in-memory state, and publishes its revision last.
 //
-// After a crash, the stored closed revision is never ahead of the state. The closed revision covers only batches that
-// were committed before the closed revision was written. Memtables are flushed in order. So if the write of the closed
-// revision survived the crash, those batches survived too. Ingested rows were already durable before that write.
+// After a crash, the stored closed revision is never ahead of the state. Every change up to that revision was written
+// before it, by an ingest or by a batch. An ingest is durable at once. A batch survives a crash if a later write does,
+// because memtables are flushed in order.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -338,8 +338,9 @@ func (in *Ingest) Drop() {
 
 // IngestCount returns the number of ingests that have replaced the stores' rows, or are about to replace them.
 //
-// An ingest may drop tombstones that FinishDeletes wrote. To detect this, call IngestCount before FinishDeletes,
-// and again after opening a view. If both calls return the same number, the view has the tombstones.
+// An ingest may drop tombstones that [Store.FinishDeletes] wrote. To detect this, call IngestCount before
+// FinishDeletes, and again after opening a read view. If both calls return the same number, the view has the
+// tombstones.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

@@ -266,9 +266,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row holds the value, the create revision, the version and the lease. These fields take no more space
-	// in protobuf than in the row, because both encode numbers as varints. A KeyValue adds only the key, the mod
-	// revision, tags and lengths.
+	// The size of the stored row bounds that of four KeyValue fields: value, create revision, version and lease.
+	// (Like protobuf, the row encodes numbers as varints.) Add the rest of a KeyValue: the key, the mod revision,
+	// tags and lengths.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -30,11 +30,11 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // missing.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the revision from which the store's history is complete. Scrub has deleted no version that was
-// current at or after that revision.
+// CompleteFrom returns the lowest revision at which the store is sure to be complete. Scrub has deleted no version that
+// was current at or after that revision.
 //
-// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller that calls CompleteFrom
-// after a read knows that the read missed nothing from that revision on.
+// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. To check a read, call CompleteFrom
+// afterwards: a read at or above the result has missed no version.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -43,7 +43,7 @@ func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing
 // Scrub works in steps of about stepRows rows, and calls pause between steps. pause may block, or return false to
 // stop the scrub. The next call of Scrub resumes the work.
 //
-// Scrub also stops before a pending BulkDelete (see FinishDeletes).
+// Scrub stops below the revision of a [BulkDelete] that has not written all its tombstones (see [Store.FinishDeletes]).
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
@@ -114,9 +114,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. After each step, the store looks as if it were compacted at
-// the step's last revision (doc.go, invariant 4). So if the member restarts in the middle of a round, the
-// store is readable from the last finished step's revision onwards.
+// scrubRound scrubs a range of revisions in steps. Each step leaves the rows that a compaction at the step's last
+// revision would keep, including that revision's tombstones (doc.go, invariant 4). So if the member restarts in the
+// middle of a round, the store is readable from the last finished step's revision onwards.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -301,8 +301,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// Mark a deletion as a tombstone only if it is the last change to its key in this revision. An earlier deletion
-		// needs no mark: the key's next change replaces it, so its row is removed like any other replaced version.
+		// Set c.tombstone only if the deletion is the key's last change in this revision. Otherwise the key's next
+		// change replaces the tombstone, which is then removed like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

@@ -10,9 +10,9 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// Older revisions are unreadable after the first step, so that step already records the long revision as scrubbed.
-// After a crash, the recorded revision may therefore be only partly scrubbed. To finish it, the first scrub after Open
-// starts one revision earlier.
+// The first step already records the long revision as scrubbed, because its deletions make older revisions unreadable.
+// After a crash, the recorded revision may therefore be only partly scrubbed. To finish that revision, the first scrub
+// after Open starts one revision earlier.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {

@@ -8,9 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). The pieces are stored in the
-// 's' table until the last one arrives. Because they are part of the state, it is safe to truncate the log, apply
-// a configuration, or send a snapshot between two pieces.
+// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). The pieces are stored in the 's' table
+// until the last one arrives, so they are part of the group's state. Between two pieces, it is therefore safe to
+// truncate the log, apply a raft configuration change, or send a snapshot.
 
 // Stage stores the next piece of a large entry that is split across several raft log entries. The caller must not
 // modify piece afterwards.

@@ -128,8 +128,8 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes each compaction wait for a call of [Store.Compact]. By default, a compaction takes effect as
-// soon as the store applies its log entry. The delay gives the other groups time to reach the compaction's revision.
+// DeferCompactions makes each compaction wait for a call of [Store.Compact], which gives the other groups time to reach
+// the compaction's revision. By default, a compaction takes effect as soon as the store applies its log entry.
 //
 // DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {

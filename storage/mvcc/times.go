@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). If a
-// revision has no recorded time, it was made at most a second after the last recorded time before it.
+// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). A revision
+// without a recorded time was made at most a second after the nearest earlier revision that has one.
 //
 // The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
 // backwards when the sequencer changes.

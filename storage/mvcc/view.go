@@ -99,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Raise v.Compacted, so that reads at or above it are safe. Both s.Compacted() and scrubbed were read after the
-		// view was opened. They therefore reflect every compaction whose deletions the view can see.
+		// v.Compacted must cover every compaction whose deletions the view can see. s.Compacted() and scrubbed cover
+		// this store's, because both are read after the view was opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

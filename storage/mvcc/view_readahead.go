@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A View returns versions in revision order, but their 'k' rows are stored in key order. Reading the rows one by one
-// would decompress a block for nearly every row. So the batcher takes many revisions from the index at once, and reads
-// their rows in key order.
+// A View returns versions in revision order, but their data ('k' rows) is stored in key order. Reading the rows one by
+// one would decompress a block for nearly every row. So a [batcher] takes many entries from the revision index at once,
+// and reads their rows in key order.
 
 const (
 	// maxBatchBytes limits the total size of the keys and rows in a batch; a single row may exceed it. Two

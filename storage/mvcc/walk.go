@@ -42,8 +42,8 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys yields the keys that a pending [BulkDelete] has deleted, but that have no tombstone yet. If keys is set,
-	// this storeWalk iterates over it instead of revs.
+	// keys, if set, takes the place of storeWalk.revs. It yields the keys that a pending [BulkDelete] has deleted, but
+	// that have no tombstone yet.
 	keys *bulkKeys
 	sub  int64
 }

@@ -112,8 +112,8 @@ func (d *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.A
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			// allow detects repeats by comparing error texts, so pass it the fixed errHandshake. The text of err
-			// contains times and ports, and would rarely repeat.
+			// Pass the constant errHandshake, because refusals.allow detects repeats by comparing error texts. The text
+			// of err contains times and ports, and would rarely repeat.
 			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))

@@ -165,8 +165,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// stdContext returns a standard library context that is canceled together with x. Use it as the parent of other
-// contexts: each child of x itself would need a goroutine.
+// stdContext returns a standard library context that is canceled together with x. Derive other contexts from it, not
+// from x: package context would start a goroutine for each child of x.
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -38,7 +38,7 @@
 //  1. Send and Notify never block. A member that is stopped, slow or gone does not delay messages
 //     to others. Messages that do not fit are dropped and counted.
 //  2. Messages on one connection arrive in the order in which they were sent, at most once. A
-//     member reads from one connection of another member at a time. A new connection replaces the
+//     member reads only one incoming connection per sender at a time. A new connection replaces the
 //     old one once the old one's reader has finished.
 //  3. The other side has not handled, and will not handle, a call that failed with ErrNotSent or
 //     ErrBusy. A call that failed with ErrUnknown may have been handled, or may still be.

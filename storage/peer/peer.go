@@ -134,8 +134,8 @@ func (p *peer) run() {
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
-		// breaks, to give the peer time to dial us again (see callback.go). A peer that had to dial us might still be
-		// running even though its URLs refuse our connections.
+		// (callback.go) breaks. We could not dial that peer before, so a refused connection does not show that it is
+		// down. The delay gives the peer time to dial us again.
 		graceDeadline time.Time
 	)
 	for {

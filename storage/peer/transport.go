@@ -278,13 +278,13 @@ const maxPeers = 256
 // addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only
 // by asking it to call back (callback.go).
 //
-// Such a peer joined the cluster while this member was away. If the peer has become the leader, this member
-// must be able to answer it. Otherwise this member could never learn the peer's URLs.
+// A peer is unknown if it joined the cluster while this member was away. If the peer has become the leader, this
+// member must be able to answer it. Otherwise this member could never learn the peer's URLs.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// Do not add the peer if this member has no peers yet. Such a member is still joining the cluster. It will soon
-	// learn every peer's URLs, and can then dial them itself.
+	// If this member has no peers yet, it is still joining the cluster, so do not add the peer. This member will soon
+	// learn every peer's URLs, and can then dial the peers itself.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -107,8 +107,8 @@ func (f *Files) firstNeeded() (int, error) {
 		}
 		if from > 0 {
 			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. The segments before a
-			// gap are obsolete. They were removed after the first record of s was written, and a crash undid only some
-			// of the removals.
+			// gap are obsolete: they were removed after the first record of s was written. They reappeared because a
+			// crash undid some of the removals.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

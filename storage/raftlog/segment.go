@@ -13,16 +13,17 @@ import (
 )
 
 const (
-	// minCopyAge is the age at which a short log is copied to a new segment. Copying keeps an idle group from pinning
-	// old segments. A log's age is the number of segments created since its first entry was written.
+	// minCopyAge is the age at which a group's log is copied to a new segment, if the log is short. The age is the
+	// number of segments created since the log's first entry was written. Without copying, an idle group would keep old
+	// segments from becoming obsolete.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is the step by which a new segment is extended with zeros, ahead of its records. A record that
-	// overwrites zeros is written in half the time of one that is appended.
+	// fillBytes is how many zeros are appended to a segment at a time, for later records to overwrite. Overwriting
+	// takes half as long as appending.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -59,8 +60,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record of about the given size, in a new segment if needed. It first writes the truncations that
-// are not on disk yet.
+// beginRecord begins a record of about the given size, in a new segment if needed. It also adds the record's first
+// items: every log's state at the start of a segment, and otherwise the truncations that are not on disk yet.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -107,8 +108,8 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros one page at a time. After one large write, the kernel would cache the zeros as a single large
-	// unit. Writing a small record there would then mark the whole unit as dirty.
+	// Write the zeros one page at a time. The kernel would cache one large write as a single unit. Each small record
+	// would then dirty that whole unit, instead of only its own pages.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

@@ -214,9 +214,9 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Track the revision only if group g is still in this member's epoch. The group may already have applied a fence,
-	// the log entry that begins a later sequencer's epoch. It will then never apply this change, and the later
-	// sequencer may hand out the same revision again.
+	// Track the revision only if group g is still in this member's epoch. If g has already entered a later sequencer's
+	// epoch, g will never apply this change. That sequencer may then hand out the same revision again, for a different
+	// change.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -315,8 +315,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 }
 
 // appliedAfterEpochLocked records a revision that this member assigned as the sequencer, but that was applied only
-// after its epoch ended. The request that created the revision will still be answered. So this method raises
-// [Line.Present], the greatest revision that a response may show.
+// after its epoch ended. It raises [Line.Present], the greatest revision that a response may show, because this member
+// will still answer the request with that revision.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)

@@ -67,9 +67,9 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's newly applied events to the merge. It returns, in order, the updates that are ready to be
-// published. An update is ready if its revision is at or below closed (see [Line.Closed]). dropped reports whether
-// queued events were discarded to stay within maxBytes.
+// addAndTake adds a group's newly applied events to the merge. It removes the events up to revision closed (see
+// [Line.Closed]), and returns them as publications, in order. dropped reports whether queued events were discarded to
+// stay within maxBytes.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -243,9 +243,9 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if no event is at or below the closed revision. The caller may
-// take that queue's events before position end. These events are at or below the closed revision, and precede the
-// events of all other queues.
+// next returns the queue with the oldest event, or nil if no event is at or below the closed revision. It also returns
+// the position up to which the caller may take events from that queue. The events before that position are at or below
+// the closed revision, and precede the events of all other queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
 	// Find the queue with the oldest event. end is the position of the earliest event in any other queue, but at most
 	// the start of revision closed+1.

@@ -1,7 +1,7 @@
 // Package route determines which group owns a key.
 //
-// A route assigns the keys of one Kubernetes resource to a group; core owns all other keys. A
-// [Table] is built from the flags once, when a cluster is bootstrapped ([Parse]). It is stored in
+// A route assigns the keys of one Kubernetes resource to a raft group; the core group owns all other
+// keys. A [Table] is built from the flags once, when a cluster is bootstrapped ([Parse]). It is stored in
 // the data directory as text, and later starts read it from there ([Decode]). The routes of a
 // cluster never change.
 //
@@ -21,8 +21,8 @@
 //
 // # Resources
 //
-// kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is --etcd-prefix. A resource is named as in
-// kube-apiserver's --etcd-servers-overrides:
+// kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is --etcd-prefix. In this section, "group"
+// means a Kubernetes API group. A resource is named as in kube-apiserver's --etcd-servers-overrides:
 //
 //  1. group/resource, where the group is built into Kubernetes (builtinGroups; /resource means the
 //     unnamed group). The path is the resource, with a few historical exceptions (builtinPaths).

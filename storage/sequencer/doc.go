@@ -1,5 +1,8 @@
-// Package sequencer begins and ends the epochs in which a member is the sequencer. It fences the groups,
-// completes the last decision of the previous epoch, and coordinates transactions over several groups.
+// Package sequencer begins and ends the epochs in which a member is the sequencer, and coordinates transactions over
+// several groups. Such a transaction is committed by a decision, an entry in the core group's log.
+//
+// To begin an epoch, the package fences each group: it writes an entry that makes the group drop further entries of
+// earlier epochs. It then completes the last decision in every group that has not applied its part.
 // Sections 3, 5 and 6 of docs/protocol.md describe the protocol and its safety argument.
 //
 // The package has no long-lived goroutine. It is called by requests and by the groups' loops. A call from a

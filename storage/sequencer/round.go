@@ -237,8 +237,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch ended during the evaluation. The next epoch cannot begin while an evaluation is running, so
-		// try to begin it now.
+		// The round's epoch ended during the evaluation. A new epoch may have been waiting for the evaluation to end,
+		// so try to begin that epoch now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}

@@ -289,7 +289,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 }
 
 // place checks and dequeues the calls that could have run at the model's current revision. It takes each worker's calls
-// in order. It stops at the first call that needs a later revision, or that might have created a new revision.
+// in order, and stops at the worker's first call that needs a later revision or might have created one.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
