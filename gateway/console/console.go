@@ -41,8 +41,7 @@ var files embed.FS
 
 // Source is the part of *member.Member that the pages use.
 type Source interface {
-	Leader() uint64
-	IsConnected(id uint64) bool
+	IsCutOff() bool
 	Closed() int64
 	Compacted() int64
 	Bytes() int64
@@ -334,13 +333,6 @@ type view struct {
 	Data                        any
 }
 
-// isCutOff reports whether the member has no contact with a leader. Its state may then be stale.
-func (c *console) isCutOff() bool {
-	// A learner never starts an election, so it may remember a leader that it cannot reach.
-	leader := c.Source.Leader()
-	return leader == 0 || !c.Source.IsConnected(leader)
-}
-
 // page returns a handler that renders the result of fill.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -352,7 +344,7 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 			code = form.status()
 		}
 		var out bytes.Buffer
-		v := view{title, name, callerOf(r).User(), c.Name, c.isCutOff(), data}
+		v := view{title, name, callerOf(r).User(), c.Name, c.Source.IsCutOff(), data}
 		if err := c.pages[shown].Execute(&out, v); err != nil {
 			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
 			http.Error(w, "cannot render the page", http.StatusInternalServerError)

@@ -25,7 +25,7 @@ func (c *console) jsonHandler(fill func(*console, *http.Request) (any, error)) h
 		}
 		w.Header().Set("Content-Type", "application/json")
 		// The browser script uses this header to show or hide the warning in layout.html.
-		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.isCutOff()))
+		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
 		_ = json.NewEncoder(w).Encode(data) // The client may have disconnected.
 	})
 }

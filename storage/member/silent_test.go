@@ -112,6 +112,24 @@ func TestVanishedLearner(t *testing.T) {
 	require.ErrorIs(t, err, member.ErrLearnerNotReady)
 }
 
+// A leader without a majority steps down, and does not tell its learners. They must notice its silence.
+func TestLearnerIsCutOff(t *testing.T) {
+	c := newCluster(t, 2, func(cfg *member.Config) {
+		steady(cfg)
+		cfg.LaxReconfig = true
+	})
+	leader := c.leader()
+	follower, learner := c.except(leader)[0], c.add(true)
+	_, _, err := leader.MemberAdd(t.Context(), []string{learner.url}, true)
+	require.NoError(t, err)
+	c.open(learner)
+	c.eventually(func() bool { return !leader.IsCutOff() && !learner.IsCutOff() }, "a healthy member counts as cut off")
+	follower.close()
+	c.eventually(func() bool { return leader.IsCutOff() && learner.IsCutOff() }, "a member does not count as cut off")
+	require.Equal(t, leader.id(), learner.Leader())
+	require.True(t, learner.IsConnected(leader.id()))
+}
+
 // TestJoinsWithoutItsFlags: a member joins, and stops before it has received any state. After a restart it must
 // find the other members although its flags no longer name them.
 func TestJoinsWithoutItsFlags(t *testing.T) {

@@ -40,6 +40,13 @@ const emptyBytes = 20 << 10
 // Leader returns the ID of core's leader, or 0 if none is known.
 func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
+// IsCutOff reports whether the member has no contact with core's leader. Its state may then be stale.
+func (m *Member) IsCutOff() bool {
+	// A learner never starts an election, so it may remember a leader that is gone or has stepped down.
+	leader := m.Leader()
+	return leader == 0 || m.network.isUnreachable(leader)
+}
+
 // Term returns core's raft term.
 func (m *Member) Term() uint64 { return m.backend.core.Status().Term }
 
