@@ -21,7 +21,7 @@ import (
 const snapshotChunk = 512 << 10
 
 var errCorruptSource = errors.New("member: a CORRUPT alarm names this member, so it does not copy its data to others; " +
-	"move the leadership to a healthy member (etcdctl move-leader)")
+	"move the leadership to a healthy member (etcdctl move-leader), or restore a backup if none is up to date")
 
 // SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
 // failure, raft requests another snapshot.
