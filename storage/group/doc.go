@@ -63,9 +63,9 @@
 // Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that
 // must be called before the group is opened: Bootstrap, BeginEmpty, OtherReplicas, EachUnapplied and MakeSole.
 //
-// # Raft's duties
+// # Obligations to the raft library
 //
-// The raft library requires the following of its user. The tests on the right check each requirement.
+// The raft library requires this package to guarantee the following. The tests on the right check each guarantee.
 //
 //	Votes and entries are on disk before answers go out   TestVoteIsStoredFirst, TestAnswersOutliveACrash
 //	A candidate's term is on disk before it campaigns     TestTermIsLedOnce
@@ -79,12 +79,12 @@
 //	A snapshot's message and its rows agree               TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
 //	Raft learns that a member is gone                     TestLostMemberIsSentLittle
-//	Only the state decides a membership change            TestConfChangeIsDecidedByTheState
+//	All replicas accept the same membership changes       TestConfChangeIsDecidedByTheState
 //	No change leaves a group without a voter              TestLastVoterStays
-//	A leader has a majority, and is a voter               TestCutOff, TestRemovedLeaderStepsDown
+//	A leader steps down if it is cut off or removed       TestCutOff, TestRemovedLeaderStepsDown
 //	Lost proposals and ReadIndex requests are retried     TestForwardedIsLost, TestLostConfirmation
 //	Proposals wait during a leadership transfer           TestRefusedProposal
-//	Raft ticks while the loop is busy                     TestYieldToRaft
+//	A busy loop does not delay raft's ticks               TestYieldToRaft
 //	Local messages come from this replica only            TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
 //
