@@ -180,8 +180,7 @@ func parse(args []string) (p *plan, name string, err error) {
 	return p, name, nil
 }
 
-// checkModeFlags checks the flags that only some modes use. Such a flag applies to a mode only if the mode's defaults
-// give the flag a value.
+// checkModeFlags checks the flags that only some modes use. A mode uses such a flag if the mode has a default for it.
 func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 	for _, f := range []struct {
 		name      string

@@ -16,9 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls go through
-// admitter.admit. RangeStream goes through admitter.admitStream, because the request of a streaming call is not known
-// until its handler runs.
+// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. It has one entry point
+// for unary calls (admit) and one for RangeStream (admitStream).
 type admitter struct {
 	// limiter is nil if there are no limits.
 	limiter   *admission.Limiter

@@ -206,8 +206,7 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// Append a Count field that is exactly size bytes long: one byte for the tag, and the rest for a varint. Use
-		// the smallest value whose varint has that length.
+		// Append a Count field of exactly size bytes: a one-byte tag, and the smallest varint that fills the rest.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

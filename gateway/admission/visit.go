@@ -65,9 +65,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates passes the request through its remaining gates in order, without waiting. Each [gate] limits concurrency to
-// a number of seats. tryGates reports whether the request now holds seats at all its gates. If so, the request counts
-// as executing.
+// tryGates takes seats at the request's remaining gates, in order and without waiting. It reports whether the request
+// has now passed all of them, and so is admitted.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -125,8 +124,8 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor gives back the processor that AcquireProcessor has taken.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list, for estimating later lists. The argument keys is the number of keys in the
-// range. sentKeys and sentBytes are the number and total size of the key-value pairs in the answer.
+// RecordListSize records the size of a list, so that later lists can be estimated. The range had the given number of
+// keys. The answer contained sentKeys of them, with a total size of sentBytes.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
 		v.list.record(keys, sentKeys, sentBytes)

@@ -21,7 +21,7 @@ const (
 	// headLimit is how long to wait for a member to begin sending a segment. After that, the next endpoint
 	// is tried.
 	headLimit = 10 * time.Second
-	// lastSegmentLimit is how long one attempt of a stopping Follower to store its last segment may take.
+	// lastSegmentLimit is the timeout for each attempt to store the last segment at shutdown.
 	lastSegmentLimit = 5 * time.Second
 	// lastSegmentAttempts is how many times a stopping Follower tries to store its last segment. A frozen member can
 	// use up two attempts: one on the open connection, and another if the Follower reconnects to the same member.
@@ -144,10 +144,9 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine checks that the current backup.Line still has a backup, because segments cannot be restored
-// without one. If all its backups are gone, for example because another writer has pruned them, checkLine
-// stops storing segments and asks for a new backup. If the repository cannot be read, the next call checks
-// again.
+// checkLine checks that the current [backup.Line] still has a backup, because segments cannot be restored without one.
+// Another writer may have pruned them all. In that case, checkLine stops storing segments and asks for a new backup. It
+// does nothing if the repository cannot be read.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable

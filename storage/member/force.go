@@ -64,9 +64,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
 			"is compacted; this member might hold only part of that transaction")
 	}
-	// The core group's next raft term becomes the next sequencer epoch. That epoch must exceed every epoch in any
-	// group's log or state. The core group's term can be too low for that if this member could reach another group's
-	// leader, but not the core group's leader.
+	// The next sequencer epoch is core's next raft term, and it must exceed every earlier epoch. But core's term may be
+	// too low: this member may have missed an election in core, and still received the new epoch's entries in another
+	// group.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -97,10 +97,10 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 // logs, which differ from this member's.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		return true // Old members may be listed until this member becomes the sequencer.
+		return true // Until this member has become the sequencer, its member list may still include the old members.
 	}
-	// An unknown ID may belong to a member that the old cluster added while this member was down. The ID 0 is not a
-	// member, but an anonymous caller.
+	// An unknown ID may belong to a member that the old cluster added while this member was down. ID 0 stands for an
+	// anonymous caller.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
@@ -134,9 +134,10 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged logs a warning if, after --force-new-cluster, a group has missed the end of a lease, or a
-// compacted revision. The sequencer cannot fill such a gap, because it completes only the last multi-group change. The
-// member serves anyway, because it may have the only copy of the data.
+// warnIfGroupLagged logs a warning if --force-new-cluster has left a group behind the others. Such a group still has
+// keys of a revoked lease, or has not reached the compacted revision. The sequencer cannot repair this, because it
+// completes only the last multi-group change. The member serves anyway, because it may have the only copy of the data.
+//
 // REQUIRES: an epoch is beginning, and no request has been evaluated in it.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {

@@ -11,10 +11,10 @@ import (
 )
 
 // Changes calls fn for every change in span during the main revisions [from, to]. The events are in revision order, and
-// have no PrevKv. The last revision may be any revision that is visible to readers.
+// have no PrevKv. The range may end at any revision that is visible to readers.
 //
-// If the revisions start below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails,
-// Changes stops and returns that error.
+// If from is below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails, Changes stops
+// and returns that error.
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
 		return s.changesOfKey(ctx, span.Key, from, to, fn)
@@ -49,9 +49,8 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
-// HasApplied reports whether the store has applied the given encoded [Effects]. At the revisions that the effects
-// create, the store must hold exactly their changes. HasApplied returns ErrCompacted if a compaction might have removed
-// some of those changes.
+// HasApplied reports whether the store has applied the given encoded [Effects]. It compares them with the changes that
+// are stored at the same revisions. It returns ErrCompacted if a compaction might have removed some of those changes.
 //
 // REQUIRES: the effects create a revision, and change only keys. No Scrub is running.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {

@@ -26,8 +26,9 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in any state or log.
 	NewestEpoch uint64
-	// MissingDecision is the lowest ID of a decision that another group has received and core's log lacks, or 0. Any
-	// entries that core's log has from that index on were never committed.
+	// MissingDecision is the lowest ID of a decision that core's log lacks although another group has received it. It
+	// is 0 if there is none. A decision's ID is its index in core's log. That log's entries from this index on were
+	// never committed.
 	MissingDecision uint64
 	// Unverified is set if a decision in core's log might be abandoned, and a compaction has removed the evidence.
 	Unverified bool
@@ -84,18 +85,18 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds each group's first unapplied write of each epoch.
+	// firstWrites holds the first unapplied write for each pair of group and epoch.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions of the change decisionID, by group. It omits the core group.
+	// decision holds the revisions that this change creates in each group other than core.
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
 	// decision, and the unapplied completions.
 	decidedBy map[int64]uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the parts of the decisions above coreCommitted.
+	// parts holds the effects of the decisions in core's log that are not known to be committed.
 	parts map[partID]loggedPart
 }
 
@@ -111,7 +112,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry adds an entry of core's log to s.coreCommitted or s.parts.
+// noteCoreEntry records an entry of core's log. A committed entry advances s.coreCommitted. An uncommitted decision is
+// added to s.parts.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -124,7 +126,7 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that a completion matches no part in s.parts.
+// noteMismatch records that a group's completion has no matching decision in core's log.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
@@ -159,7 +161,7 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed is the ID of the last multi-group change that the group completes before this entry.
+	// completed is the ID of the last multi-group change that precedes this entry in its group.
 	completed uint64
 	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
 	// change ([group.KindDecision]) has revisions in several groups.
@@ -220,7 +222,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// Had w been committed, a newer epoch would have begun above w's revisions, and only after completing w.
+	// A new epoch first completes all committed changes, and then uses higher revisions. If a newer epoch has skipped
+	// either step for w, then w was not committed.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index
@@ -228,7 +231,8 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 			return true, nil
 		}
 	}
-	// A group's revisions only increase. If core's last decision is completed after w, its revisions must be above w's.
+	// A group applies revisions in increasing order. If w's group has yet to complete core's last decision, w's
+	// revisions must be lower than that decision's.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
@@ -246,7 +250,7 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	return false, nil
 }
 
-// conflictsWith reports whether another group has applied changes that rule out w.
+// conflictsWith reports whether another group has applied changes that would be impossible if w were committed.
 func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool, error) {
 	applied := other.Applied()
 	part, isPart := w.byGroup[other.Group()]
@@ -255,7 +259,7 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		return false, nil
 	case isPart && applied.Completed >= w.index: // The group may have applied its part of w.
 		return false, nil
-	case len(part) > 0 && applied.Revision >= part[0]: // The group has passed its part of w without applying it.
+	case len(part) > 0 && applied.Revision >= part[0]: // The group has reached the revision of w's part, but has not applied that part.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

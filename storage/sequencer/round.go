@@ -141,9 +141,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: find the request's groups now, not when it is enqueued. A lease revocation needs every group that has
-		// keys on the lease, and an earlier round can add such a group while the request is in the queue. No round is
-		// running now, so the set of groups cannot grow.
+		// NB: determine the request's groups now, not when it is enqueued. While a lease revocation waits in the queue,
+		// an earlier round can attach keys of another group to the lease.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -237,8 +236,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch ended during the evaluation. A new epoch may have been waiting for the evaluation to end,
-		// so try to begin that epoch now.
+		// The round's epoch ended during the evaluation. A new epoch cannot begin while an evaluation runs, so try to
+		// begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -290,8 +289,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers the requests of a round that changed nothing. The answers wait until raft confirms that
 // this member still leads the core group.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// s.round stays set to rd until the confirmation arrives. If the epoch ends first, endLocked finds rd there and
-	// fails its calls.
+	// Leave s.round set until the confirmation arrives, so that endLocked can fail the round's calls if the epoch ends
+	// first.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -336,8 +335,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Tell the [revline.Line] that the core group has applied the round's revisions. The line still counts them as
-	// unapplied in the round's other groups.
+	// Core has applied the round, but the round's other groups have not. Tell the [revline.Line] to keep waiting for
+	// them.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
