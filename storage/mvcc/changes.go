@@ -92,9 +92,13 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 			_, key, _ := r.num(), r.bytes(), r.num()
 			same = nextIs(key, key, nil)
 		case effectBulk:
-			_, keys, _, _, first, last := r.num(), r.num(), r.num(), r.num(), r.bytes(), r.bytes()
+			_, keys, _, lease, first, last := r.num(), r.num(), r.num(), r.num(), r.bytes(), r.bytes()
 			for ; same && keys > 0; keys-- {
-				same = nextIs(first, last, nil)
+				if same = nextIs(first, last, nil); same && lease != 0 {
+					var deleted Head
+					deleted, _, w.err = s.HeadAt(w.key, main-1)
+					same = w.err == nil && deleted.Lease == lease
+				}
 			}
 		default:
 			return false, fmt.Errorf("mvcc: cannot compare a change of kind %d with the stored keys", kind)

@@ -58,7 +58,7 @@ func TestEffectsCutShort(t *testing.T) {
 func TestHasApplied(t *testing.T) {
 	type change struct {
 		put, value, deleted, bulkLast string
-		bulkKeys                      int64
+		bulkKeys, lease               int64
 	}
 	encode := func(c change) []byte {
 		e := mvcc.NewEffects(nil)
@@ -67,16 +67,17 @@ func TestHasApplied(t *testing.T) {
 		e.Put(0, []byte(c.put), mvcc.Head{Create: 3, Version: 1}, 0, []byte(c.value))
 		e.Delete(1, []byte(c.deleted), 0)
 		e.Bulk(&mvcc.BulkDelete{
-			Rev: mvcc.Revision{Sub: 2}, Keys: c.bulkKeys, KeyBytes: c.bulkKeys, First: []byte("b"), Last: []byte(c.bulkLast),
+			Rev: mvcc.Revision{Sub: 2}, Keys: c.bulkKeys, KeyBytes: c.bulkKeys, Lease: c.lease,
+			First: []byte("b"), Last: []byte(c.bulkLast),
 		})
 		return e.Bytes()
 	}
 	e := mvcc.NewEffects(nil)
 	e.Revision(2)
 	for i, key := range []string{"a", "b", "c"} {
-		e.Put(int64(i), []byte(key), mvcc.Head{Create: 2, Version: 1}, 0, nil)
+		e.Put(int64(i), []byte(key), mvcc.Head{Create: 2, Version: 1, Lease: int64(min(i, 1))}, 0, nil)
 	}
-	applied := change{"k", "v", "a", "c", 2}
+	applied := change{"k", "v", "a", "c", 2, 1}
 	s := newScript(t)
 	b := s.store.NewBatch()
 	require.NoError(t, b.Add(1, 1, append(e.Bytes(), encode(applied)...)))
@@ -85,12 +86,13 @@ func TestHasApplied(t *testing.T) {
 	for range 2 {
 		for _, c := range []change{
 			applied,
-			{"l", "v", "a", "c", 2},
-			{"k", "w", "a", "c", 2},
-			{"k", "v", "A", "c", 2},
-			{"k", "v", "a", "b", 2},
-			{"k", "v", "a", "c", 1},
-			{"k", "v", "a", "c", 3},
+			{"l", "v", "a", "c", 2, 1},
+			{"k", "w", "a", "c", 2, 1},
+			{"k", "v", "A", "c", 2, 1},
+			{"k", "v", "a", "b", 2, 1},
+			{"k", "v", "a", "c", 1, 1},
+			{"k", "v", "a", "c", 3, 1},
+			{"k", "v", "a", "c", 2, 2},
 		} {
 			has, err := s.store.HasApplied(t.Context(), encode(c))
 			require.NoError(t, err)
