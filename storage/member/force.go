@@ -47,19 +47,6 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		return errHalfRestored
 	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
-	lastToKeep := func(i int) uint64 {
-		if abandoned[i] > 0 {
-			return abandoned[i] - 1
-		}
-		last, _ := be.replicas[i].log.LastIndex()
-		return last
-	}
-	// A group must not have applied a multi-group change whose decision would be discarded.
-	for _, r := range be.replicas {
-		if r.store.Applied().Completed > lastToKeep(0) {
-			return errHalfRestored
-		}
-	}
 	if found.Unverified {
 		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
 			"is compacted; this member might hold only part of that transaction")
@@ -78,11 +65,13 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		if len(others[i]) == 0 && abandoned[i] == 0 && !mustRaiseTerm {
 			continue
 		}
+		lastToKeep, _ := r.log.LastIndex()
 		if abandoned[i] > 0 {
+			lastToKeep = abandoned[i] - 1
 			be.cfg.Logger.Warn("discarding writes that were never acknowledged, because a later leader has continued without them",
 				"group", r.name, "first_index", abandoned[i])
 		}
-		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep(i), newestEpoch); err != nil {
+		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep, newestEpoch); err != nil {
 			return err
 		}
 	}

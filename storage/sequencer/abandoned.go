@@ -78,6 +78,10 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
+	// A completion can match an abandoned decision, if the next epoch has logged an equal decision at the same index.
+	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
+		s.noteMismatch(s.lastCompleted)
+	}
 	return s.Findings, nil
 }
 
@@ -94,6 +98,8 @@ type survey struct {
 	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
 	// decision, and the unapplied completions.
 	decidedBy map[int64]uint64
+	// lastCompleted is the highest ID of a decision whose completion is in any state or log.
+	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
 	// parts holds the effects of the decisions in core's log that are not known to be committed.
@@ -216,6 +222,7 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		}
 		return nil
 	})
+	s.lastCompleted = max(s.lastCompleted, completed)
 	return uncommitted, err
 }
 

@@ -116,6 +116,7 @@ func TestFindAbandoned(t *testing.T) {
 		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), missing: 100},
 		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), missing: 100},
+		"replaced by an equal one":    {core: logOf(write(2, 11), decision(2, 12)), pods: logOf(write(3, 11), completion(3, 101, 12)), want: [2]uint64{100, 0}, missing: 101},
 		"a piece replaced in a log":   {core: logOf(piece, decision(2, 11)), pods: logOf(completion(3, 100, 12)), missing: 100},
 		"a piece replaced in a state": {core: logOf(piece, decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 	} {
