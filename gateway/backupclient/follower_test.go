@@ -41,19 +41,25 @@ func (m fakeMember) Create(stream backuppb.Backup_CreateServer) error {
 }
 
 func (fakeMember) Changes(r *backuppb.ChangesRequest, stream backuppb.Backup_ChangesServer) error {
-	var set bytes.Buffer
-	head := backup.ChangesHead{Time: clock.Real{}.Now()}
-	head.After.Revision, head.To.Revision = r.After.Revision, r.After.Revision+1
-	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
-	if err == nil {
-		err = w.Finish()
-	}
-	for _, msg := range []*backuppb.ChangesResponse{{Source: &backuppb.Head{}}, {Chunk: set.Bytes()}} {
+	responses, err := changesAfter(r.After.Revision)
+	for _, msg := range responses {
 		if err == nil {
 			err = stream.Send(msg)
 		}
 	}
 	return err
+}
+
+// changesAfter returns the responses of a member that is one revision ahead.
+func changesAfter(revision int64) ([]*backuppb.ChangesResponse, error) {
+	var set bytes.Buffer
+	head := backup.ChangesHead{Time: clock.Real{}.Now()}
+	head.After.Revision, head.To.Revision = revision, revision+1
+	w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
+	if err == nil {
+		err = w.Finish()
+	}
+	return []*backuppb.ChangesResponse{{Source: &backuppb.Head{}}, {Chunk: set.Bytes()}}, err
 }
 
 // serve runs a gRPC service until the test ends, and returns its endpoint.

@@ -11,6 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
@@ -35,16 +37,51 @@ func TestLastSegmentFails(t *testing.T) {
 // The follower's member freezes just before a shutdown. Another member must provide the last segment.
 func TestLastSegmentWithFrozenMember(t *testing.T) {
 	healthy := serve(t, &backuppb.Backup_ServiceDesc, fakeMember{})
-	synctest.Test(t, func(t *testing.T) {
-		f, line := followerOf(t, healthy), backup.LineName("")
-		f.next = &position{line, backup.Mark{Revision: 1}}
-		r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
-		require.NoError(t, err)
-		s := &segmenter{Follower: f, repository: r, conn: frozenConn(t)}
-		defer s.disconnect()
-		s.storeLast(t.Context())
-		segments, err := r.Segments(t.Context(), line)
-		require.NoError(t, err)
-		require.Len(t, segments, 1)
+	for name, frozen := range map[string]func(*testing.T) *grpc.ClientConn{
+		"before the segment": frozenConn, "within the segment": connFrozenAfterHead,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, line := followerOf(t, healthy), backup.LineName("")
+				f.next = &position{line, backup.Mark{Revision: 1}}
+				r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+				require.NoError(t, err)
+				s := &segmenter{Follower: f, repository: r, conn: frozen(t)}
+				defer s.disconnect()
+				s.storeLast(t.Context())
+				segments, err := r.Segments(t.Context(), line)
+				require.NoError(t, err)
+				require.Len(t, segments, 1)
+			})
+		})
+	}
+}
+
+// connFrozenAfterHead returns a connection on which every stream of changes hangs after its first chunk.
+func connFrozenAfterHead(t *testing.T) *grpc.ClientConn {
+	t.Helper()
+	return fakeConn(t, func(ctx context.Context) (grpc.ClientStream, error) {
+		responses, err := changesAfter(1)
+		return &hangingStream{done: ctx.Done(), responses: responses}, err
 	})
+}
+
+// hangingStream delivers its responses, and then hangs until done is closed.
+type hangingStream struct {
+	grpc.ClientStream
+	done      <-chan struct{}
+	responses []*backuppb.ChangesResponse
+}
+
+func (*hangingStream) SendMsg(any) error { return nil }
+func (*hangingStream) CloseSend() error  { return nil }
+
+func (s *hangingStream) RecvMsg(m any) error {
+	if len(s.responses) == 0 {
+		<-s.done
+		return context.Canceled
+	}
+	proto.Merge(m.(proto.Message), s.responses[0])
+	s.responses = s.responses[1:]
+	return nil
 }

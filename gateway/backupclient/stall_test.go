@@ -41,14 +41,22 @@ func TestSilentMember(t *testing.T) {
 // frozenConn returns a connection on which every stream hangs.
 func frozenConn(t *testing.T) *grpc.ClientConn {
 	t.Helper()
-	hang := func(
-		ctx context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption,
-	) (grpc.ClientStream, error) {
+	return fakeConn(t, func(ctx context.Context) (grpc.ClientStream, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
+	})
+}
+
+// fakeConn returns a connection whose streams are created by open.
+func fakeConn(t *testing.T, open func(context.Context) (grpc.ClientStream, error)) *grpc.ClientConn {
+	t.Helper()
+	intercept := func(
+		ctx context.Context, _ *grpc.StreamDesc, _ *grpc.ClientConn, _ string, _ grpc.Streamer, _ ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		return open(ctx)
 	}
 	conn, err := grpc.NewClient("passthrough:///unused",
-		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(hang))
+		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(intercept))
 	require.NoError(t, err)
 	return conn
 }
