@@ -20,7 +20,7 @@ func newHistoryMetrics() historyMetrics {
 		disk:  desc("disk_bytes", "Size of the history on disk."),
 		limit: desc("disk_limit_bytes", "Maximum size of the history on disk."),
 		failed: desc("has_failed", "1 if the history could not be opened or its database has failed, otherwise 0. "+
-			"The member runs without a failed history until it restarts."),
+			"After a failure, the history is off until the member restarts."),
 	}
 }
 
