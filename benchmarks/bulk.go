@@ -384,7 +384,7 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 				return
 			}
 			storeMax(&b.longestPut, time.Since(began))
-			_ = openloop.Sleep(ctx, bystanderInterval) // The loop checks ctx.
+			_ = openloop.Sleep(ctx, bystanderInterval) // The loop condition notices if ctx is done.
 		}
 	})
 	b.all.Go(func() {

@@ -67,8 +67,8 @@ func runCompaction(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// randomValue returns the value of put i. Each value is generated from its own seed, so even a batch of values does not
-// compress.
+// randomValue returns the value for put number i. Each value has its own seed, so the values differ from each other and
+// cannot be compressed together.
 func randomValue(i int) []byte {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], uint64(i))
@@ -114,7 +114,7 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 			return err
 		}
 		took = time.Since(began)
-		// Keep measuring after the response, to include work that the server defers.
+		// Keep measuring after Compact returns, because the server may continue its work in the background.
 		return openloop.Sleep(ctx, max(0, t.measure-took))
 	})
 	if err != nil {

@@ -153,7 +153,7 @@ func (t *turn) fillCluster(ctx context.Context, address string) error {
 func encode(obj runtime.Object) []byte {
 	var b bytes.Buffer
 	if err := protobuf.NewSerializer(scheme.Scheme, scheme.Scheme).Encode(obj, &b); err != nil {
-		panic(err) // Objects built by this file always encode.
+		panic(err) // Encoding cannot fail for the objects that this file builds.
 	}
 	return b.Bytes()
 }

@@ -53,7 +53,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.maxQuota()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
-		t.book.page(loadSheet(t.plan, l)) // Create the tables now, so that their order is the same for any set of servers.
+		t.book.page(loadSheet(t.plan, l)) // Create the tables now, so that their order does not depend on the servers.
 	}
 	if process.IsKine(t.peer().binary) {
 		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.Full), nil

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. It applies to all non-list requests taken together, and
-	// separately to the renewals of node leases.
+	// mixLimit is the highest acceptable p99 latency. Two p99 values must meet it: that of all requests except lists,
+	// and that of the node lease renewals alone.
 	mixLimit = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000
@@ -81,8 +81,9 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest searches for the largest n for which ok is true. It doubles n, starting at first, until ok is false or n
-// would exceed most. If ok was false, it then bisects the given number of times. It returns 0 if ok(first) is false.
+// largest searches for the largest n for which ok(n) is true. It starts with n = first, and doubles n until ok(n) is
+// false or n would exceed the limit, most. After a false result, it refines n with the given number of bisection steps.
+// It returns 0 if ok(first) is false.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {
@@ -113,9 +114,10 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server under test. If that server is etcd and peer.overrides is set, startMix starts one more
-// etcd for each resource in ownGroups. The first returned function maps a resource to the address that serves it. The
-// second stops the servers.
+// startMix starts the server under test. If peer.overrides is set, each resource in ownGroups gets its own address: a
+// listener in Pebbledash, or a separate server for etcd.
+//
+// It returns the servers, a function that maps a resource to its address, and a function that stops the servers.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

@@ -83,8 +83,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. replacements maps a flag's name to the text that
-// replaces the flag and its argument. Callers use this to hide local paths.
+// Command returns the command line that repeats a measurement. If a flag's name is a key of replacements, the flag and
+// its argument are replaced with the mapped text. Callers use this to hide local paths.
 func Command(script string, args []string, replacements map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

@@ -41,7 +41,7 @@ func (s *Server) Populate(ctx context.Context) error {
 	return err
 }
 
-// Renew changes a lease.
+// Renew simulates a renewal by patching a Lease object.
 func (s *Server) Renew(ctx context.Context, i int) error {
 	return s.send(ctx, http.MethodPatch, fmt.Sprint(leases, "/o", i%nodes), `{"spec":{"holderIdentity":"%d"}}`, i)
 }

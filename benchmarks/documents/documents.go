@@ -59,7 +59,7 @@ func Event(i int) []byte {
 
 // Node returns version v of node i.
 func Node(i, v int) []byte {
-	const nodes = 1 << 24 // keeps node numbers apart from pod numbers
+	const nodes = 1 << 24 // an offset, so that node i differs from pod i
 	return Pod(nodes+i, v, NodeBytes)
 }
 

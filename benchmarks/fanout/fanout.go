@@ -43,7 +43,8 @@ type Config struct {
 	// Rate is the target number of puts a second.
 	Rate            int
 	Warmup, Measure time.Duration
-	// Watching is called when all watchers exist. Begin and End are called around the measurement.
+	// Watching is a callback that runs once all watchers exist. Begin and End run at the start and the end of the
+	// measurement.
 	Watching, Begin, End func() error
 }
 
@@ -174,8 +175,8 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 // follow counts the events on a watch stream until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
-	// The latency of every sampleInterval-th event is measured. Start counting at a random offset: if all streams
-	// started at 0, a run with fewer than sampleInterval events per stream would measure none.
+	// Only one event in sampleInterval has its latency measured. Start the count at a random offset, so that some
+	// events are measured even if each stream receives fewer than sampleInterval events.
 	seen := rand.Int64N(r.sampleInterval)
 	for {
 		if err := stream.RecvMsg(&m); err != nil {
@@ -239,7 +240,7 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 		if wait := time.Until(next); wait > 0 {
 			time.Sleep(wait)
 		} else if wait < -time.Second {
-			next = time.Now() // missed puts are not sent later
+			next = time.Now() // More than a second behind schedule, so skip the missed puts.
 		}
 		next = next.Add(interval)
 		select {

@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// use measures the resource usage of the child's most recently started process.
+	// The field use measures the resource usage of the child's latest process.
 	use *process.Server
 }
 

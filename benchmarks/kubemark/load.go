@@ -26,8 +26,8 @@ const (
 	drainTimeout = 8 * time.Minute
 )
 
-// load generates the clients' requests. It sends them at fixed rates, however slow the store is, unless too many calls
-// are unanswered (see maxInflight).
+// load generates the clients' requests at fixed rates. It slows down only if maxInflight calls of one kind are
+// unanswered.
 type load struct {
 	pods    int
 	rate    float64 // pods created per second
@@ -46,7 +46,7 @@ func deploymentPath(n int) string {
 
 func (l *load) deployments() int { return max(1, l.pods/podsPerDeployment) }
 
-// object is any object of Kubernetes.
+// object is a Kubernetes object of any kind.
 type object map[string]any
 
 func deployment(n, replicas int) object {
@@ -133,7 +133,7 @@ func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // scales up and down in turn
+		{pods(more) / 2, l.scale}, // adds pods and removes them, alternately
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},
@@ -164,7 +164,7 @@ func (l *load) scale(ctx context.Context, n int) {
 
 // roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
-	// Visit the deployments from last to first. The scale method visits them in the opposite order.
+	// Visit the deployments from last to first, whereas load.scale visits them from first to last.
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)

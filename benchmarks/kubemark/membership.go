@@ -31,7 +31,7 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// patiently runs an etcdctl command, and retries it until it succeeds or changePatience has passed.
+// patiently retries an etcdctl command until it succeeds. It gives up after the timeout changePatience.
 func (s *store) patiently(ctx context.Context, endpoints []string, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, changePatience)
 	defer cancel()

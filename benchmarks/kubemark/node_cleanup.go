@@ -18,7 +18,7 @@ var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {
-	// The nodes ignore TMPDIR, so find their folders in the log.
+	// The nodes ignore TMPDIR, so the paths of their folders must be taken from their log.
 	log, err := os.ReadFile((&child{name: hollowNodes, dir: c.dir}).log())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the count at -failed. settleFailures later adds the new total, so only the failures since the step began
-	// remain.
+	// Initialize the step's failure count to minus the current total. settleFailures later adds the new total, which
+	// leaves the number of failures since the step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -65,7 +65,8 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures records how many calls have failed since the latest step began. Call it only once per step.
+// settleFailures completes the failure count of the latest step, by adding the current total of failed calls (see
+// turn.step). Call it only once per step.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -134,7 +135,8 @@ func grow(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// join makes a new or replaced member join the others.
+// join adds member i to the cluster as a learner, starts it, promotes it, and waits until it serves clients. The
+// parameter others holds the endpoints of the existing members.
 func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)

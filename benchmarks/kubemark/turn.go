@@ -35,7 +35,7 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the request durations that the SLOs apply to (see sliHistogram), by kind of request.
+	// promised holds the durations from sliHistogram, by kind of request. These are the durations that the SLOs limit.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -134,8 +134,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running until the steady phase is over, and in any case for another
-		// quarter of that phase's length.
+		// The operation has ended. Keep the load running until the end of the steady phase, but for at least a quarter
+		// of the phase's length from now.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -219,7 +219,7 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // A -during operation would restart members and reset the counters.
+	if t.plan.during == "" { // Skip the rates if a -during operation ran, because restarts reset the counters.
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}

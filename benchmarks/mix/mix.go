@@ -91,7 +91,7 @@ type run struct {
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
 	mu                             sync.Mutex // guards the field below
-	made                           []*object  // pods added by the create method and not yet deleted
+	made                           []*object  // pods that run.create has added and that are not yet deleted
 
 	cancel context.CancelCauseFunc
 }
@@ -259,7 +259,7 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
 		r.unanswered.Add(1)
-		r.recorders[kind].Done(due) // The time so far is a lower bound on the request's latency.
+		r.recorders[kind].Done(due) // Record the time until the timeout. The true latency is at least that long.
 	default:
 		r.fail(fmt.Errorf("%s: %w", kind, err))
 	}
@@ -327,7 +327,7 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	if i%10 == 0 {
 		one, size = r.resources[nodes], documents.NodeBytes
 	}
-	at := i * 7919 % len(one.objects) // a prime, to spread updates over all objects
+	at := i * 7919 % len(one.objects) // Step by a prime, to spread the updates over all objects.
 	_, err := r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return value(at, v, size) })
 	return err
 }
@@ -344,8 +344,8 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// The write may still have taken effect. In that case the next write conflicts, and learns the new
-			// revision.
+			// The write may have taken effect despite the error. If so, o.mod is now stale: the next write will
+			// conflict, and take the current mod revision from the response.
 			return 0, err
 		}
 		if t.Succeeded {
@@ -439,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. The transaction above creates a key, and fails if that key
-		// exists. So no server is compacted twice.
+		// Several addresses may lead to the same server, which should be compacted only once. The transaction above
+		// succeeds only once per server, because it requires that its key does not exist yet.
 		if !t.Succeeded {
 			continue
 		}

@@ -27,7 +27,8 @@ const (
 	valueOffsets = 1 << 16
 	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is longer than any run. RunUntil schedules puts this far ahead, and relies on its context to stop them.
+	// farOff is longer than any run. RunUntil uses it as the length of its schedule, so in practice only the context
+	// stops the puts.
 	farOff = 24 * time.Hour
 )
 

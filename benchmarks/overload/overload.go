@@ -90,8 +90,9 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the overloading clients would run on other machines. To imitate that, give them CPU time
-	// only while the server and the simulated nodes are idle.
+	// In a real cluster, the overloading clients would run on other machines. To imitate that, their process gets CPU
+	// time only while the server and the simulated nodes are idle. The nodes' process gets a higher priority, if
+	// permitted.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
@@ -169,7 +170,7 @@ func together(n int, run func(i int) error) error {
 	}
 	for range n {
 		if err := <-errs; err != nil {
-			return err // The other goroutines end with the process.
+			return err // The other goroutines keep running until the process exits.
 		}
 	}
 	return nil

@@ -23,9 +23,9 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against selects the baseline. If Against is empty, Peer is compared with the last server of the run
-	// (record.File.Last), in the same row. Otherwise Against names another row, and Peer is compared with its own
-	// result in that row.
+	// Against selects the baseline that Peer's result is divided by. If Against is empty, the baseline is the result of
+	// the run's last server (record.File.Last) in the same row. Otherwise the baseline is Peer's own result in the row
+	// that Against names.
 	Against string
 }
 

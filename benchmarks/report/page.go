@@ -80,7 +80,7 @@ var sections = []section{
 	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
 }
 
-// Metrics returns the names of a table's charted columns. The page draws one chart for each of them.
+// Metrics returns the names of the columns of the given table for which the page draws a chart.
 func Metrics(sheet string) []string {
 	var metrics []string
 	for _, s := range sections {

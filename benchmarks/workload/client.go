@@ -34,7 +34,7 @@ const (
 type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
-	values []byte // random bytes that client.value takes slices of
+	values []byte // random bytes from which client.value slices each value
 	// keys holds one key buffer for each folder. setKey overwrites a buffer's last keyDigits bytes.
 	keys [][]byte
 	// key is the buffer that setKey wrote last.
@@ -138,7 +138,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 	for _, key := range c.keys {
 		prefix := key[:len(key)-keyDigits]
 		end := append([]byte(nil), prefix...)
-		end[len(end)-1]++ // From '/' to the character after it.
+		end[len(end)-1]++ // Increment the final '/' to get the end of the prefix's range.
 		r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: end})
 		if err != nil {
 			return err

@@ -10,7 +10,7 @@ import (
 type Load struct {
 	// Name is a short identifier without spaces. Title is the description for readers.
 	Name, Title string
-	// Writes is set if each request makes one revision.
+	// Writes is set for a write load. Each request of such a load creates one revision.
 	Writes bool
 
 	kind       kind
@@ -63,7 +63,7 @@ var Grouped = []Load{
 	},
 }
 
-// groupedResources has one resource for each raft group. Config maps stand for the default group.
+// groupedResources has one resource for each raft group. Config maps are stored in the default group.
 var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
 // Large are loads with unusually large values, like a large config map or custom resource.
@@ -83,8 +83,8 @@ func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 // Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources is the number of resources. If it is 0, all keys share the default resource.
-	// The function Resource returns the name of each resource.
+	// Resources is the number of resources, which are named by the function [Resource]. If it is 0, all keys share the
+	// default resource.
 	Resources int
 }
 
@@ -147,7 +147,8 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements with the given comma-separated names. noun, such as "load", is the word to use in errors.
+// Pick returns the elements with the given comma-separated names. Error messages refer to an element by the given noun,
+// such as "load".
 func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })

@@ -155,8 +155,8 @@ func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, 
 	return errors.Join(err, lock.Close())
 }
 
-// writeOut adds the --write-out flag to cmd, with formats[0] as its default. The command validates the flag and then
-// calls run.
+// writeOut adds the --write-out flag to cmd, with formats[0] as its default. It also sets cmd.RunE to a function that
+// validates the flag and then calls run.
 func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -221,9 +221,9 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 			return err
 		}
 		if len(ids) == 0 {
-			// Do not prune a repository that lists no backups, because Prune would delete every file as unneeded. The
-			// files may still be needed: the backups' manifests may be on an unmounted volume, or the repository may be
-			// an unfinished copy.
+			// Do not prune a repository that lists no backups: Prune would delete all of its files. They may still be
+			// needed, for example if the manifests are on an unmounted volume, or if the repository is an unfinished
+			// copy.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

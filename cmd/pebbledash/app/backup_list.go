@@ -54,8 +54,8 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, unless this is a gap at the very end of its
-	// [backup.Line] (one continuous history of the cluster).
+	// To is the end of the period or gap. This point can be restored, except at the end of a gap that is the last part
+	// of its line. A [backup.Line] is one continuous history of the cluster.
 	To backup.Point `json:"to"`
 }
 
@@ -135,8 +135,8 @@ func (r spanReport) row() []string {
 	if !r.Covered {
 		moments = "gap"
 	}
-	// Print milliseconds, so that both times can be passed to --at. A rounded time might lie outside the restorable
-	// period.
+	// Print the times with milliseconds, so that the user can pass them to --at. A less precise time might lie outside
+	// the period that can be restored.
 	const layout = "2006-01-02T15:04:05.000Z"
 	return []string{
 		r.Line, r.ClusterID, moments, r.From.Time.UTC().Format(layout), r.To.Time.UTC().Format(layout),

@@ -2,8 +2,8 @@ package app
 
 import "time"
 
-// codeInterval is how often the program's code is dropped from memory. Code in use is paged in
-// again in less than a millisecond.
+// codeInterval is how often the program's code pages are dropped from memory. Dropping them is cheap, because the
+// kernel pages the needed code back in within a millisecond.
 const codeInterval = time.Minute
 
 // startCodePageRelease periodically drops the program's code pages from memory. Startup alone touches 30 MiB of code

@@ -26,9 +26,9 @@ import (
 // Exit codes.
 const (
 	exitFailed = 1
-	// exitUsage is the code for an invalid command line or configuration. It tells a service manager that a restart
-	// would fail too. The value is EX_USAGE from sysexits.h, because the usual code 2 is also the exit code of a Go
-	// panic.
+	// exitUsage is the exit code for an invalid command line or configuration. It tells a service manager that a
+	// restart would fail too. The value is EX_USAGE from sysexits.h. The usual code 2 would be ambiguous, because a Go
+	// panic also exits with 2.
 	exitUsage = 64
 )
 
@@ -41,8 +41,8 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop. It is below the 30 seconds after which Kubernetes kills a pod.
-// Only I/O on a stalled disk can take this long: everything else has a shorter timeout.
+// stopLimit is how long the command may take to stop. It is shorter than the 30 seconds that Kubernetes waits before it
+// kills a pod. Only I/O on a stalled disk can reach this limit, because all other waits have shorter timeouts.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.

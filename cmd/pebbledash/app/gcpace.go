@@ -12,7 +12,8 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom allowed. With a small store, it accounts for much of the process's memory.
+	// minHeadroom is the smallest headroom allowed. If the store is small, this headroom makes up much of the process's
+	// memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
@@ -36,8 +37,8 @@ const (
 // concurrent use.
 //
 // By default, Go lets the heap grow to twice its live size. This has two drawbacks:
-//   - A small heap is collected many times a second. The collections shrink the stacks of waiting calls, and take a
-//     third of a get request's CPU time.
+//   - A small heap is collected many times a second. These collections account for a third of the CPU time of a get
+//     request. They also shrink the stacks of goroutines that are waiting in a call.
 //   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
@@ -65,8 +66,9 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Return the headroom as a percentage of the live heap. Count the heap as at least minLiveBytes. Otherwise a tiny
-	// heap would get a huge percentage, and far too much headroom if it grew before the next sample.
+	// Return the headroom as a percentage of the live heap, but divide by at least minLiveBytes. Otherwise a tiny heap
+	// would get a huge percentage. If that heap then grew before the next sample, the percentage would allow far too
+	// much headroom.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -20,7 +20,8 @@ const (
 type heapUse struct {
 	// collections is how often the collector has run.
 	collections uint64
-	// returnable estimates how many bytes could be returned to the operating system: free heap plus possible garbage.
+	// returnable estimates how many bytes could be returned to the operating system. It counts the free heap, and the
+	// objects that may be garbage.
 	returnable uint64
 }
 

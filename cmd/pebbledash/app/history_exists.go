@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history may have a version of t. It returns true if it finds a version, or if
-// the user is not allowed to read t. When ok is false, hint may hold a note for the caller's error message.
+// mayExist reports whether the history may have a version of t. The answer is true if a version is found, and also if
+// the user lacks the permission to check. If the answer is false, hint may hold a note to append to an error message.
 func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *a, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -35,8 +35,8 @@ func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// A resource that is neither built in nor defined by a CRD may still exist in an aggregated API server. So
-		// reject the resource only if the history has none of its objects.
+		// This resource may be mistyped: it is not built in, and has no CRD. But an aggregated API server may serve it,
+		// so accept it if the history has any of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
@@ -87,7 +87,8 @@ func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns nil if t may exist (see mayExist). Otherwise it returns the given error, with any hint appended.
+// checkExists returns the error passed as missing if mayExist finds that t is not in the history. It appends mayExist's
+// hint to that error.
 func (a *historyReader) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// If rejectOldMembers is set, a request fails if it reaches a member that runs an older version of Pebbledash.
-	// Such a member would otherwise silently drop the object fields that it does not know.
+	// rejectOldMembers makes a request fail if it reaches a member that runs an older version of Pebbledash. The answer
+	// of such a member would silently omit the object fields that the member does not know.
 	rejectOldMembers bool
 }
 
@@ -137,9 +137,10 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for use in a field selector. If the API group begins like an
-// API version, resourceOf inserts "v1": widgets.v2.example.com becomes widgets.v1.v2.example.com. Otherwise
-// the server would mistake "v2" for the version, and drop it.
+// resourceOf returns the name of t's resource for use in a field selector.
+//
+// The server would misread a name such as widgets.v2.example.com: it would take "v2" for the API version, although it
+// is part of the API group. So resourceOf inserts a version into such a name, and returns widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

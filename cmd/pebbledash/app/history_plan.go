@@ -88,8 +88,8 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection returns an error if the selection matched no object at the requested moment. This lets the
-// user tell a mistyped selection from one whose objects simply have not changed.
+// checkSelection returns an error if the selection matched no object at the requested moment. Without this error, a
+// mistyped selection would look as if the selected objects had not changed.
 func (u *undoRun) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false

@@ -65,13 +65,13 @@ type target struct {
 	key, end string
 	// namespace, if set, limits the range to the Namespace object of that name and the objects in it.
 	namespace string
-	// fallback is read instead if this target has no versions.
+	// fallback, if not nil, is the target to read if this target has no versions.
 	fallback *target
 	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
 	// CustomResourceDefinitions.
 	isCustom bool
-	// hasCRD is set if the resource has a CustomResourceDefinition. If the user lacks permission to read CRDs, a
-	// resource named as plural.group is assumed to have one.
+	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set, as a guess, if the user is not
+	// allowed to read CRDs and gave the resource's name in the form plural.group.
 	hasCRD bool
 	// explicit is set if the user named a resource or a key, rather than whole namespaces.
 	explicit bool
@@ -114,7 +114,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, err
 		}
 	}
-	if slices.Contains(args, "") { // An unset shell variable must not select all objects.
+	if slices.Contains(args, "") { // An empty argument, as from an unset shell variable, must not select everything.
 		return nil, usageError{errors.New("a resource or object name must not be empty")}
 	}
 	for i, arg := range args {
@@ -131,7 +131,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, usageError{fmt.Errorf("%q is not an object: use a name such as deployments/web, or a key that "+
 				"begins with a slash", arg)}
 		}
-		if strings.Contains(name, "/") { // resource/namespace/name, as "history changes" prints it
+		if strings.Contains(name, "/") { // arg is resource/namespace/name, as printed by "history changes".
 			all = append(all, objectKeyTarget(prefix, keyOf(prefix, arg)))
 			continue
 		}
@@ -140,7 +140,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			if err != nil {
 				return nil, err
 			}
-			if len(names) > 0 { // such as "deployment web"
+			if len(names) > 0 { // The arguments are a resource followed by names, as in "deployment web".
 				return f.objects(prefix, resources, names)
 			}
 		}
@@ -292,7 +292,7 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	return t
 }
 
-// historyReader is a connection to a member, directly or through kube-apiserver.
+// historyReader reads the history of a member, either directly or through kube-apiserver.
 type historyReader struct {
 	conn *grpc.ClientConn
 	kube *kubeHistory // nil if conn is set
@@ -305,8 +305,8 @@ type historyReader struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// from and to are the start and end of the time range. After the first response, they hold the revisions
-	// that the server chose.
+	// The fields from and to bound the time range to read. After the first response, they hold the revisions to which
+	// the server resolved these bounds.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
@@ -384,7 +384,7 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.hasCRD = true // Assume that the user gave the full name, plural.group.
+		t.hasCRD = true // The CRD cannot be read, so trust that the name is its plural.group.
 		return nil
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
@@ -415,7 +415,8 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resources that have had the given name at any time since a.from.
+// definitions searches the CustomResourceDefinitions for custom resources with the given name. It considers every
+// version of a definition from a.from to the present.
 func (a *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {

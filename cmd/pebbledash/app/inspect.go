@@ -59,7 +59,7 @@ func newDataDirCommand(
 		}
 		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
 			if *format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
-				return fn(cmd, dir, out.To, *format, args) // A pipe or a file gets the exact bytes.
+				return fn(cmd, dir, out.To, *format, args) // Do not escape output that goes to a pipe or a file.
 			}
 			return fn(cmd, dir, out, *format, args)
 		})
@@ -108,7 +108,8 @@ type tableWriter struct {
 	err  error
 }
 
-// tableRows is the number of rows that a tableWriter buffers. Column widths are computed for each such block.
+// tableRows is the number of rows that a tableWriter buffers before it writes them. Each such block of rows gets its
+// own column widths.
 const tableRows = 1000
 
 func newTableWriter(out io.Writer) *tableWriter {
@@ -130,7 +131,7 @@ func (t *tableWriter) row(cells ...any) {
 	}
 }
 
-// section writes an empty line, and starts new columns.
+// section ends the current table with an empty line. The rows that follow get their own column widths.
 func (t *tableWriter) section() {
 	if t.err == nil {
 		t.err = t.Flush()

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// newHistory returns the "history" command. The command itself reads a data directory, whereas its subcommands query
-// a running member.
+// newHistory returns the "history" command. Without a subcommand, it reads a data directory. Its subcommands query a
+// running member instead.
 func newHistory(environ []string) *cobra.Command {
 	cmd := newDataDirCommand("history", "Show what changed, when and by whom, and restore earlier versions of objects",
 		[]string{"DATA_DIR", "KEY"}, []string{formatTable, formatSimple, formatJSON, formatYAML},

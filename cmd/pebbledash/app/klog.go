@@ -13,8 +13,8 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some of them only report a client's mistake. libraryHandler lowers
-	// LevelInfo to LevelDebug.
+	// Log gRPC's errors at debug level, because some of them only report a client's mistake. They are written at
+	// LevelInfo, which libraryHandler lowers to LevelDebug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
@@ -48,8 +48,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Log a failed retry only at debug level. If the cause is a file that cannot be loaded, gateway/serving
-		// already logs that error.
+		// Log a failed retry only at debug level. If the retry failed because a file cannot be loaded, gateway/serving
+		// reports that error itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

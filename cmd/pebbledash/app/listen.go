@@ -22,8 +22,8 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the raft group given for this URL in --group-listen-client-urls, or "". Even if Group is set, the
-	// listener serves the keys of all groups.
+	// Group is the raft group that --group-listen-client-urls names for this URL, or "". It does not restrict the
+	// listener, which serves the keys of all groups.
 	Group string
 	// Either holds the TLS configuration if the listener accepts both TLS and plain text. Otherwise it is nil.
 	Either *tls.Config

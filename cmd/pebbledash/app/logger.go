@@ -145,8 +145,9 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Recognize the built-in message by its empty value, so that a caller's own "msg" attribute is kept.
-				// textLogHandler.Handle passes a record with no message and no time, so there is no "time" to drop.
+				// textLogHandler.Handle passes a record with an empty message, so the built-in "msg" attribute is
+				// empty. A caller's own non-empty "msg" attribute is kept. The record has no time, so slog adds no
+				// "time" attribute.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -45,8 +45,8 @@ type memberServer struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// atomicGateway holds the same pointer as the gateway field. Callbacks use it, because they may run before
-	// the gateway exists.
+	// atomicGateway holds the same pointer as the gateway field. Callbacks read it instead of that field, because they
+	// may run while the gateway is still being created.
 	atomicGateway atomic.Pointer[gateway.Server]
 	search        *search.Searcher
 	// checkup is nil until the member is open.
@@ -122,7 +122,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.atomicGateway.Store(j.gateway)
-	// Load the alarms and users now. They may have changed while there was no gateway to notify.
+	// Load the alarms and users now, because recordsChanged dropped any notifications before the gateway existed.
 	j.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.startAutoCompaction()
@@ -187,7 +187,7 @@ func (j *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:    c.InitialClusterToken,
 		Join:            !c.NewCluster,
 		ForceNewCluster: c.ForceNewCluster,
-		HoldLeases:      c.InitialCorruptCheck, // Clients cannot renew leases during the check.
+		HoldLeases:      c.InitialCorruptCheck, // Leases must not expire while the check blocks their renewal.
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
@@ -304,7 +304,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
 		cfg.HistoryEvents = c.WatchCacheSize
 		if cfg.HistoryEvents == 0 {
-			cfg.HistoryEvents = -1 // 0 would mean the default
+			cfg.HistoryEvents = -1 // to the hub, 0 means the default size and -1 means no cache
 		}
 		cfg.HistorySizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
@@ -408,7 +408,7 @@ func (j *memberServer) checkInitialCorruption() error {
 		return stopped // The member stopped meanwhile, perhaps because it was removed.
 	}
 	if err != nil {
-		return fmt.Errorf("cannot compare this member's data with the other members (--feature-gates=InitialCorruptCheck=true): %w", err)
+		return fmt.Errorf("cannot compare this member's data with the other members' data (--feature-gates=InitialCorruptCheck=true): %w", err)
 	}
 	if err := corruptionError(c, j.member.Status().MemberID); err != nil {
 		return err
@@ -427,8 +427,8 @@ func corruptionError(c member.Comparison, self uint64) error {
 	switch {
 	case c.IsTie():
 		return fmt.Errorf("the members' data differs at revision %d, and no majority agrees; do not delete this member's "+
-			"data, because it may be correct: back up each member's data directory, then start all members at the "+
-			"same time so that all can be compared", c.Revision)
+			"data, because it may be correct; back up each member's data directory, then start all members at the "+
+			"same time, so that each can compare its data with all others", c.Revision)
 	case slices.Contains(c.Different, self):
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(self), c.Revision)

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore a broken pipe only if it comes from the output, rather than from a connection to a server. If any write to
-	// the output has failed, Flush returns that error again. So flushErr tells the two cases apart.
+	// Ignore a broken pipe on the output, but not one on a connection to a server. Only the former shows up in
+	// flushErr, because Flush repeats the error of any earlier write to the output.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil
@@ -130,7 +130,7 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 func pagerError(name string, err error) error {
 	const notFound = 127
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {
-		return fmt.Errorf("cannot find the pager %q: set PAGER, or set PAGER=cat to disable paging", name)
+		return fmt.Errorf("cannot find the pager %q: set PAGER to another pager, or set PAGER=cat to disable paging", name)
 	}
 	return nil
 }

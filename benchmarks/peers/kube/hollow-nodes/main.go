@@ -32,8 +32,8 @@ import (
 )
 
 // defaultRegistry is Kubernetes' global metrics registry. All kubelets register collectors under the same
-// names, so a second kubelet would panic unless the registry is replaced. The variable is unexported, so
-// replacing it takes go:linkname.
+// names, so a second kubelet would panic unless the registry is replaced. The original variable is
+// unexported, so this file reaches it through go:linkname.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry

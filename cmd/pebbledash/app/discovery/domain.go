@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// services are the SRV records to look up, with their schemes.
+// services lists the SRV services to look up, each with the URL scheme of the members that it names.
 var services = [2]struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
 // findInDomain finds the members in the SRV records of a domain. The domain needs records for etcd-server-ssl,
@@ -66,9 +66,10 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of each service. It fails if it finds no records at all, or if a lookup fails
-// with an error other than "not found". With only some of the records, this member would disagree with the others about
-// which cluster to create.
+// lookUpServices returns the SRV records of each service. It fails if there are no records at all.
+//
+// It also fails if either lookup returns an error other than "not found". Continuing with incomplete records could make
+// this member form a different cluster than the other members.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
 	var errs [2]error
@@ -77,8 +78,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Take the fully qualified domain from the answer, for the retry below. Ignore the answer if a CNAME has led to
-		// another domain.
+		// Remember the fully qualified domain in which the records were found, so that the retry below can use it. Do
+		// not remember it if a CNAME has led away from cfg.SRV.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
@@ -91,8 +92,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// One service's lookup failed, but the other found records. The error may come from an unrelated domain in the
-		// resolver's search list. So repeat the failed lookup in the domain that had the records.
+		// This lookup failed, but the lookup of the other service found records. The resolver tries several domains
+		// from its search list, so the error may come from an unrelated domain. Retry in the domain where the records
+		// were found.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)

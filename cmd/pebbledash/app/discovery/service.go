@@ -28,8 +28,8 @@ const registry = "/_etcd/registry/"
 // maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
-// maxWatch is the longest wait between two reads of the member list. A watch alone is not enough: it stays silent if
-// its server has lost contact with the rest of the discovery service.
+// maxWatch is the longest wait between two reads of the member list. The list is polled as well as watched, because a
+// watch stays silent if its server is cut off from the rest of the discovery service.
 const maxWatch = 30 * time.Second
 
 // service is one member's client of a discovery service.
@@ -166,12 +166,12 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 	defer cancel()
 	timer := s.cfg.Clock.NewTimer(maxWatch)
 	defer timer.Stop()
-	// Wait in a goroutine, because the call of Watch blocks until the server answers.
+	// Watch in a goroutine, so that the timer can end the wait even if Watch blocks on a server that does not answer.
 	go func() {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			if answer.Err() != nil || len(answer.Events) > 0 {
-				return // If the error persists, the next call of s.members returns it.
+				return // If the watch failed, the next call of s.members reports any lasting error.
 			}
 		}
 	}()

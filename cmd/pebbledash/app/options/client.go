@@ -146,8 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// Unlike etcd, do not replace a MinTime of 0 with gRPC's default of five minutes. kube-apiserver pings twice a
-	// minute, so it would be disconnected for pinging too often.
+	// etcd would use gRPC's default of five minutes here, but we use our own default. kube-apiserver pings twice a
+	// minute, so gRPC's default would disconnect it for pinging too often.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

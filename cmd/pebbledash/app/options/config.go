@@ -103,10 +103,10 @@ type CompletedConfig struct {
 	// limit.
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
-	// ResourceMaxInflight adds limits for individual resources.
+	// ResourceMaxInflight limits the concurrent requests for individual resources, in addition to the overall limits.
 	ResourceMaxInflight route.Numbers
 
-	// WatchCache enables the cache of resources.
+	// WatchCache enables the watch cache, which keeps the events and objects of resources in memory.
 	WatchCache bool
 	// WatchCacheSize is the number of events that the cache keeps per resource.
 	WatchCacheSize int

@@ -19,7 +19,8 @@ const (
 	setMemberLocalAddr  = "SetMemberLocalAddr"
 )
 
-// gates maps each of etcd's feature gates to the reason why it has no effect here, or to "" if it has an effect.
+// gates holds all of etcd's feature gates. The value explains why the gate has no effect in Pebbledash. It is "" for a
+// gate that does have an effect.
 var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",
@@ -109,7 +110,7 @@ func (o *CheckOptions) Validate() []error {
 }
 
 func (o *CheckOptions) applyTo(c *CompletedConfig) {
-	on, _ := o.features() // Validate has reported any error
+	on, _ := o.features() // Validate has rejected invalid values.
 	c.InitialCorruptCheck = on[initialCorruptCheck]
 	c.CorruptCheckTime = o.CorruptCheckTime
 	if on[compactHashCheck] {

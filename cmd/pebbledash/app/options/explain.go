@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // etcd accepts -name for --name, so the user may have meant that.
+		if short := unknown.GetSpecifiedShortnames(); short != "" { // etcd accepts -name for --name, so this may be a mistyped long flag.
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {

@@ -25,7 +25,7 @@ const ConfigFileFlag = "config-file"
 type section struct {
 	// prefix is put in front of a key to form the name of the key's flag.
 	prefix string
-	// flags maps keys to flag names. It lists only the keys whose flag has a different name.
+	// flags maps a key to the name of its flag. A key needs an entry only if that name is not prefix+key.
 	flags map[string]string
 	// ignoredKeys holds etcd's keys that have no flag and no effect here. Each value is the reason.
 	ignoredKeys map[string]string
@@ -60,8 +60,8 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// In etcd, the transport-security sections have no key for a certificate revocation list (CRL). Users set it
-			// through the next two sections instead, which are named after Go fields of etcd's embed.Config.
+			// etcd's transport-security sections have no key for a certificate revocation list (CRL). Users name the
+			// CRL file in the two sections below instead. These sections are named after fields of etcd's embed.Config.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
@@ -182,7 +182,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.reportUnknown(path, key, n, s)
 		return
 	}
-	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // an empty resource-groups string means no groups
+	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // Empty means unset, but resource-groups: "" means no groups.
 		return
 	}
 	text, err := fileValue(flag, n)
@@ -209,7 +209,7 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	}
 	flag := r.fs.Lookup(name)
 	if flag == nil && s.prefix != "" && strings.HasPrefix(key, s.prefix) {
-		return r.lookup(strings.TrimPrefix(key, s.prefix), s) // the key is the flag's full name
+		return r.lookup(strings.TrimPrefix(key, s.prefix), s) // The key already includes the prefix.
 	}
 	if flag == nil || isCommandFlag(name) {
 		return nil

@@ -86,7 +86,7 @@ func (o *GroupOptions) applyTo(c *CompletedConfig) {
 		c.warnOfAliases("resource-groups", o.ResourceGroups)
 	}
 	c.ResourceGroups, c.EtcdPrefix = o.ResourceGroups, o.EtcdPrefix
-	c.Routes, _ = o.routes() // Validate has reported any error
+	c.Routes, _ = o.routes() // Validate has rejected invalid values.
 	c.GroupListenClientURLs = o.ListenURLs.list()
 	c.SpreadLeaders = o.SpreadLeaders
 	c.GroupQuotaBytes = o.QuotaBytes

@@ -136,7 +136,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 
 func (o *HistoryOptions) applyTo(c *CompletedConfig) {
 	if o.Enabled {
-		c.History, _ = o.config() // Validate has already reported any errors.
+		c.History, _ = o.config() // Validate has rejected invalid values.
 		c.warnOfAliases("history-retention", o.Retention)
 		c.warnOfAliases("history-max-bytes", o.MaxBytes)
 		for _, path := range slices.Sorted(maps.Keys(c.History.Resources)) {

@@ -50,7 +50,7 @@ func (o *HTTPOptions) origins() ([]string, error) {
 }
 
 func (o *HTTPOptions) hosts() []string {
-	hosts, _ := elementsOf(o.HostWhitelist) // Validate has reported any error
+	hosts, _ := elementsOf(o.HostWhitelist) // Validate has rejected invalid values.
 	if len(hosts) == 0 || slices.Contains(hosts, all) {
 		return nil
 	}
@@ -60,6 +60,6 @@ func (o *HTTPOptions) hosts() []string {
 
 func (o *HTTPOptions) applyTo(c *CompletedConfig) {
 	c.EnableGRPCGateway = o.JSON
-	c.CORS, _ = o.origins() // Validate has reported any error
+	c.CORS, _ = o.origins() // Validate has rejected invalid values.
 	c.HostWhitelist = o.hosts()
 }

@@ -67,5 +67,5 @@ func (o *LimitOptions) applyTo(c *CompletedConfig) {
 	c.warnOfAliases("resource-max-inflight", o.ResourceMaxInflight)
 	c.MaxRequestsInflight = o.MaxRequestsInflight
 	c.MaxMutatingRequestsInflight = o.MaxMutatingRequestsInflight
-	c.ResourceMaxInflight, _ = o.resources() // Validate has reported any error
+	c.ResourceMaxInflight, _ = o.resources() // Validate has rejected invalid values.
 }

@@ -20,9 +20,9 @@ type obsoleteFlag struct {
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
-	// reason explains why the flag has no replacement. It is worded as the end of a sentence.
+	// reason explains why the flag has no replacement. Messages append it after a colon.
 	reason string
-	// needsValue is set if the flag requires a value. It applies only to flags without a successor.
+	// needsValue is set if the flag requires a value. This field is used only for flags without a successor.
 	needsValue bool
 	// allowedValues lists the accepted values, starting with etcd's default. If it is nil, any value is accepted.
 	allowedValues []string
@@ -135,9 +135,8 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each obsolete flag to its successor. If both were given, the obsolete flag wins. etcd
-// 3.6 refuses that combination, but Pebbledash accepts it for compatibility with its own earlier release (commit
-// c6eac26).
+// Complete copies the value of each obsolete flag to its successor. If both flags were given, the obsolete flag wins.
+// etcd 3.6 refuses that combination, but Pebbledash accepts it to stay compatible with Pebbledash release c6eac26.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

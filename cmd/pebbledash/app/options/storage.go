@@ -36,7 +36,7 @@ const (
 	maxBlockCacheMiB = 1 << 24
 	// A smaller memtable would be flushed every few requests.
 	minMemTableMiB = 4
-	// With a larger memtable, replaying the log at a restart could outlast a supervisor's timeout.
+	// With a larger memtable, a restart could spend so long replaying the log that the service manager times out.
 	maxMemTableMiB = 1 << 10
 )
 
@@ -125,5 +125,5 @@ func (o *StorageOptions) applyTo(c *CompletedConfig) {
 	c.QuotaBytes = o.QuotaBytes
 	c.CacheBytes = int64(o.BlockCacheMiB) << 20
 	c.MemTableBytes = uint64(o.MemTableMiB) << 20
-	c.CompactionPeriod, c.CompactionRevisions, _ = o.retention() // Validate has reported any error
+	c.CompactionPeriod, c.CompactionRevisions, _ = o.retention() // Validate has rejected invalid values.
 }

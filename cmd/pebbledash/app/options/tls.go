@@ -173,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. On the client side, these
-// flags begin with "client-". For example, flag("crl-file") is "client-crl-file" for clients and "crl-file" for peers.
+// flag returns the name of a flag that restricts incoming certificates. The result does not include o.prefix. For
+// example, flag("crl-file") returns "client-crl-file" on the client side and "crl-file" on the peer side.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -194,8 +194,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Without a CA file, peers are verified against the system's CAs. If --discovery-srv is set, a peer's
-		// certificate must then name the SRV domain instead of the peer's host, as in etcd.
+		// Without a CA file, the system's CAs verify the peers. As in etcd, a member that also has --discovery-srv
+		// expects a peer's certificate to name that domain instead of the peer's host.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
@@ -219,7 +219,7 @@ func (o *SecurityOptions) config(side *sideOptions) serving.TLSConfig {
 		TrustedCAFile: side.TrustedCAFile, CRLFile: side.CRLFile,
 		AllowedNames: slices.Clone(side.AllowedNames), AllowedHosts: slices.Clone(side.AllowedHosts),
 	}
-	c.MinVersion, _ = tlsVersion("", o.MinVersion) // Validate has reported any errors
+	c.MinVersion, _ = tlsVersion("", o.MinVersion) // Validate has rejected invalid values.
 	c.MaxVersion, _ = tlsVersion("", o.MaxVersion)
 	for _, name := range o.CipherSuites {
 		c.CipherSuites = append(c.CipherSuites, cipherSuite(name))

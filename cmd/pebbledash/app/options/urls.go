@@ -61,8 +61,10 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost replaces localhost in the advertised URL with the given host. As in etcd, it does so only if that
-// URL still has its default value (standard), and the first listen URL has the address 0.0.0.0.
+// replaceLocalhost makes the advertised URL point to the given host instead of localhost, with the port of the first
+// listen URL. As in etcd, it does so only if both conditions hold:
+//   - The advertised URL equals its default value, which the caller passes as standard.
+//   - The first listen URL has the address 0.0.0.0.
 func (us *URLs) replaceLocalhost(host string, listen URLs, standard string) {
 	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
@@ -81,7 +83,7 @@ func Strings(urls []url.URL) []string {
 // Address returns the arguments to pass to net.Listen in order to listen on u.
 func Address(u url.URL) (network, address string) {
 	if isUnix(u) {
-		return "unix", u.Host + u.Path // unix://relative and unix:///absolute
+		return "unix", u.Host + u.Path // The path is in u.Host for unix://relative, and in u.Path for unix:///absolute.
 	}
 	return "tcp", u.Host
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// WatchCacheOptions configure the cache of resources.
+// WatchCacheOptions configure the watch cache, which keeps the events and objects of resources in memory.
 type WatchCacheOptions struct {
 	Enabled     bool
 	DefaultSize int
@@ -62,6 +62,6 @@ func (o *WatchCacheOptions) applyTo(c *CompletedConfig) {
 	c.WatchCache = o.Enabled
 	c.WatchCacheSize = o.DefaultSize
 	c.warnOfAliases("watch-cache-sizes", o.Sizes)
-	c.WatchCacheSizes, _ = o.sizes() // Validate has reported any error
+	c.WatchCacheSizes, _ = o.sizes() // Validate has rejected invalid values.
 	c.WatchCacheBytes = int64(o.MaxMiB) << 20
 }
