@@ -82,7 +82,8 @@ func (a *alarms) load() {
 	}
 	slices.SortFunc(next.list, func(x, y alarm.Alarm) int { return strings.Compare(x.Row(), y.Row()) })
 	if slices.Equal(a.now.Load().list, next.list) {
-		return // Leave the gauge alone, because a scrape could see it empty.
+		// Nothing has changed. Do not rebuild the gauge, because a concurrent scrape could see it empty.
+		return
 	}
 	before := a.now.Swap(next)
 	a.gauge.Reset()
@@ -227,7 +228,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		s.alarms.load() // The caller's next request must see the change.
 		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
-		// This differs from etcd, which appends an unknown action to its raft log and then fails at every restart.
+		// Refuse an unknown action. etcd instead appends it to its raft log, and then fails at every restart.
 		return nil, errNoSuchAlarmAction
 	}
 	resp.Header = s.header(0)

@@ -35,8 +35,7 @@ type asyncCall struct {
 	call     *transport.Call
 	// authVersion is the version of the auth table that authorized the write.
 	authVersion member.TableVersion
-	// visit holds the call's seat, its share of the concurrency that the [admission.Limiter] allows. It is empty while
-	// the call is queued.
+	// visit holds the call's seat in the [admission.Limiter]. It is empty while the call is queued.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket

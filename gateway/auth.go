@@ -124,10 +124,12 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	var bad error // a malformed hash; reported only to an admin, and only if the user has a password
+	// bad is the error for a malformed hash. It is returned only after two other checks have passed: the caller is an
+	// administrator, and the user has a password.
+	var bad error
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
-			hash, bad = nil, auth.ErrNoPasswordUser // As in etcd.
+			hash, bad = nil, auth.ErrNoPasswordUser // etcd returns the same error.
 		}
 	} else {
 		var err error

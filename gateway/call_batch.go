@@ -42,7 +42,8 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {
 		if call.Method() == pb.KV_Range_FullMethodName && !s.store.CanReadLocally() {
-			call.Serve() // The read must wait for other members.
+			// This read must wait for other members, so it cannot join the batch.
+			call.Serve()
 			continue
 		}
 		c := s.newAsyncCall(call, now)
@@ -140,6 +141,7 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	handoff.Notify() // Notify first, so that the store works on the next writes during Send.
+	// Start the waiting calls before sending the answers, so that the store has work to do in the meantime.
+	handoff.Notify()
 	answers.Send()
 }

@@ -18,9 +18,9 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration of a request (fairQueues.guess). A queue is charged this estimate
-	// when one of its requests starts, and a higher charge delays the queue's next requests. After a stall the estimate
-	// is far too high, and the charge is not corrected until the request ends.
+	// maxDurationEstimate caps the expected duration (fairQueues.guess) that a queue is charged when one of its
+	// requests starts. A stall inflates fairQueues.guess. Without the cap, the inflated charge would delay the queue's
+	// other requests until the running request ends and the charge is corrected.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -140,7 +140,8 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		f.now = f.latest // No request is waiting, so forget what the queues were charged.
+		// No request is waiting. Advance the virtual clock past all charges, so that every queue starts afresh.
+		f.now = f.latest
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if it is the first in its queue.
-	// This reserve keeps a flood of large requests from crowding out other flows.
+	// The last reservedBytes of maxWaitingBytes are available only to requests that join an empty queue. This keeps a
+	// flood of large requests from crowding out other flows.
 	reservedBytes = 16 << 20
 )
 
@@ -120,8 +120,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. The result [admitted] means only that the request was
-// queued: it may still have to wait for its seats. Any other result names the limit that made the gate refuse it.
+// enqueue queues a request, and adds its size to waitingBytes. It returns [admitted] if the request was queued, even if
+// the request must still wait for seats. Otherwise it returns the reason for the refusal.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket lets a request wait for seats (its share of a concurrency limit) without blocking a goroutine. The goroutine
-// that frees seats also notifies the tickets that receive them (see [Handoff]). For a blocking wait, use [Visit.Wait].
+// A Ticket lets a request wait for seats without blocking a goroutine. When another request frees seats, its goroutine
+// resumes the tickets that receive them (see [Handoff]). For a blocking wait, use [Visit.Wait].
 type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any

@@ -53,8 +53,8 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	return (v.list.width(r) - 1) * seatBytes
 }
 
-// width estimates how many seats (units of concurrency) a list needs, from its expected size. It does not apply the cap
-// that listShare sets.
+// width estimates how many seats a list needs, from its expected size. The result may exceed Limiter.maxWidth, the most
+// seats that one list can take.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
 	// Clamp the limit, because clients may send any number.

@@ -9,8 +9,8 @@
 //  1. Only a verified client certificate with an allowed common name may send events.
 //  2. From the bodies in an event, only an object's name, UID and resource version are kept. No part of
 //     the bodies is logged or sent back.
-//  3. The sender of a request for the same key and time counts as an author, unless something shows that
-//     the request did not make the change. So if two requests fit equally well, both are shown.
+//  3. If a request matches a change's key and time, its sender counts as an author, unless other evidence
+//     rules the request out. So if two requests fit equally well, both senders are shown.
 //  4. An author is marked as exact only if the response to the request names the version or the deleted
 //     object. A patch may have had no effect, so it needs more evidence: the object's managed fields
 //     must also show the request's field manager and time.

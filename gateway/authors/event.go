@@ -110,7 +110,9 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			break
 		}
 		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
-			r.Verb, r.Revision = auditlog.Finalize, 0 // Before Kubernetes 1.38, the response lacks the deletion's revision.
+			// The update removed the last finalizer, and thereby the object. Ignore the response's revision: before
+			// Kubernetes 1.38 it is not the revision of the deletion.
+			r.Verb, r.Revision = auditlog.Finalize, 0
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
 				return nil // The update changed nothing.
@@ -190,9 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honors dryRun in the query only if the delete request has no body. The event has no request body,
-	// but the audit policy may have omitted it. So trust the query only if the event has a response body, which proves
-	// that the policy records bodies.
+	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. This event has no
+	// request body, which means either that there was none or that the audit policy omits bodies. A response body in
+	// the event rules out the second case.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -238,7 +240,7 @@ func (e *event) baseRequest() *auditlog.Request {
 	return r
 }
 
-// deletedItems splits a deletecollection into one request per deleted object.
+// deletedItems splits a deletecollection request into one request per deleted object.
 func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all []*auditlog.Request) {
 	type list struct {
 		Items []response `json:"items"`

@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find the requests for the whole collection, such as a deletecollection. Do not check err yet: even if this
-	// lookup fails, the requests found above may contain a proven author (certainMatch).
+	// Also find requests that target the whole collection, such as a deletecollection. err is checked later: even if
+	// this lookup fails, the first lookup may have found a request that proves the author (certainMatch).
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -76,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request's response names the changed object, or its new version. The request probably
-	// made the change. It is not certain, because a request that changes nothing gets such a response too.
+	// namedMatch means that the request's response names the changed object or its new version. The request probably
+	// made the change, but a request that changed nothing could get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -184,8 +184,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// r's field manager did not set the changed fields, according to managedFields. r may still be the author if the
-		// change only removes fields: such a write adds no entry, and the client may have forged the existing entries.
+		// managedFields attributes the change to a field manager other than r's. r can still be the author if the
+		// change only removes fields. Such a write gets no managedFields entry of its own, so the client may have
+		// forged the entries that name the other manager.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -201,7 +202,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 // managedFieldsConfirm reports whether the object's managedFields show that r's field manager made the change. It
 // ignores managedFields entries from before r started. Times are compared in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	if r.Subresource == "scale" { // Scaling records no time in managedFields, and scaling to 0 records no manager.
+	// managedFields cannot confirm a write to the scale subresource. Such a write records no time there, and scaling to
+	// 0 does not even record a manager. So only check that scaling could have made the change.
+	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
 	return len(c.managers) > 0 && slices.ContainsFunc(c.cur.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
@@ -243,7 +246,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// A version is missing or unreadable, so the change may have set the deletion mark.
+		// The current or the previous version is missing or unreadable. So we cannot tell whether this change set
+		// deletionTimestamp.
 		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
@@ -266,9 +270,9 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. Such a request is
-// recorded with the object's UID but no revision. isListedBy returns false if the object's previous version is unknown
-// or was already marked for deletion.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It recognizes
+// such a request by having a UID but no revision. It always returns false if the object's previous version is unknown,
+// or if that version was already marked for deletion.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }

@@ -112,7 +112,8 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	case <-timer.C():
 		return http.StatusTooManyRequests, errBusy
 	}
-	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout)) // This fails only for the ResponseWriters in tests.
+	// Ignore the error: only the ResponseWriters in tests do not support deadlines.
+	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout))
 	err = readEvents(r.Body, func(e *event) {
 		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {
 			h.cfg.Sink.Drop(1, errFuture)

@@ -102,8 +102,8 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// If the last compaction ran on a late tick, slightly less than r.interval may have passed. So allow half a
-	// tick of slack.
+	// A tick can be late. If the last compaction ran on a late tick, the tick for the next one comes slightly less than
+	// r.interval later. Allow half a tick of slack for that.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

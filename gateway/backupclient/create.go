@@ -23,7 +23,7 @@ type Progress struct {
 	Bytes int64
 	// Total is the size of a full backup. It is 0 for an incremental backup, whose size is not known in advance.
 	Total int64
-	// New is the part of Bytes that had to be transferred.
+	// New is how many of those bytes were transferred, rather than already present in the repository.
 	New int64
 }
 
@@ -54,10 +54,12 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	cfg.AllowNoQuorum = c.onBegin == nil // "backup follow" needs a quorum; see isFatal.
+	// Only a one-off backup may come from a member without a quorum. "backup follow" sets onBegin; see isFatal.
+	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
-		c.acceptsSuspect = true // No other member can serve, and damaged data is better than none.
+		// Every usable member has a CORRUPT alarm. Accept one of them, because a damaged backup is better than none.
+		c.acceptsSuspect = true
 		conn, err = dial.First(ctx, cfg, c.beginInTime)
 	}
 	if err != nil {
@@ -79,8 +81,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip marks the newest stored revision in the previous backup's [backup.Line] (an unbroken history of the cluster).
-	// It is zero if there is none.
+	// tip marks the newest revision that the repository holds for the previous backup's [backup.Line]. It is zero if
+	// there is no such revision.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -102,7 +104,8 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
-		return errSuspect // Asking again would cost the member another checkpoint.
+		// This member is already known to have a CORRUPT alarm. Do not make it take another checkpoint.
+		return errSuspect
 	}
 	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
@@ -119,12 +122,11 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// Only a [Follower] sets c.onBegin. For other callers no error is fatal: they fall back to a full backup. A Follower
-	// falls back only if the cluster's history has diverged from the repository's.
+	// No error is fatal for a one-off backup, which falls back to a full backup.
 	//
-	// The RPC also fails if the member has no quorum, is a learner or runs an older version. Such a member could still
-	// send a full backup. But that backup would start a new [backup.Line], as if the cluster's history had diverged.
-	// A Follower must avoid that, so it treats these errors as fatal.
+	// A [Follower] (c.onBegin is set) falls back only if the cluster's history has diverged from the repository's.
+	// Other errors come, for example, from a member that has no quorum, is a learner or runs an older version. A full
+	// backup from such a member would start a new [backup.Line] although the history has not diverged.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 

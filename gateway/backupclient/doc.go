@@ -11,5 +11,5 @@
 //     any time.
 //  3. A Follower's schedule and lag are measured by the monotonic clock.
 //
-// Run may be called concurrently, each call with its own Creation.
+// Run may be called concurrently, if each call has its own backup.Creation.
 package backupclient

@@ -18,12 +18,11 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time from the start of a successful backup to the next unscheduled backup, in multiples
-	// of FollowConfig.Interval.
+	// minSpacing limits the rate of unscheduled backups. Such a backup starts at least minSpacing*FollowConfig.Interval
+	// after the start of the last successful backup.
 	//
-	// An unscheduled backup is needed when a compaction leaves a gap in the segments (the changes stored between
-	// backups). Without minSpacing, a client that keeps compacting at the newest revision would cause a backup in every
-	// Interval.
+	// A Follower takes an unscheduled backup when the cluster compacts changes that the Follower has not stored yet.
+	// Without this limit, a client that keeps compacting at the newest revision would cause a backup in every Interval.
 	minSpacing = 5
 )
 
@@ -201,10 +200,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. Estimate its age as the sum of:
-		//   - the time from the last full backup to the previous backup, p;
-		//   - IncrementalEvery, for the time since p;
-		//   - half of IncrementalEvery, as a margin for jitter.
+		// Take a full backup if the last one is older than FullEvery. Its age is estimated as its age at the previous
+		// backup (p), plus one IncrementalEvery. Another half interval is added as a margin for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,7 +215,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	if !m.Unconfirmed { // An unconfirmed backup may lack acknowledged writes.
+	// An unconfirmed backup, such as one from a member without a quorum, may lack acknowledged writes.
+	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
 	}
 	f.extendLocked(m.Point())

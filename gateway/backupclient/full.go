@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A member of release c6eac26 sends no head.Mark, and does not report that it lacks a quorum. For such a member,
-	// check the quorum here.
+	// A member that runs the old release c6eac26 (head.Mark is nil) never sets head.Unconfirmed. So check here whether
+	// it has a quorum.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -74,8 +74,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its hash at the backup's revision. It returns nil if the request fails, or if the hash is
-// for an older compacted revision than the backup's, because a restore could not reproduce such a hash.
+// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails. It also returns
+// nil if the hash's compacted revision is older than the backup's, because a restore could not reproduce that hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash

@@ -30,6 +30,6 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-	// CompactRevision is -1 before the first compaction.
+	// Map -1, which HashKV reports before the first compaction, to 0.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err
 }

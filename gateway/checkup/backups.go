@@ -76,8 +76,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Backups that are irregular or very close together were probably taken by hand. The thresholds below have some
-	// slack, because a member may record a backup's time up to sampleInterval late.
+	// Backups that are irregular or very close together were probably taken by hand. A member may record a backup up to
+	// sampleInterval late, so the thresholds allow for that error.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

@@ -168,9 +168,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations that a histogram gained from older to newer, or 0 if there are
-// none. It ignores the slowest 1% of the observations, or the slowest minOutliers if that is more. The result is
-// rounded up to a bucket's bound, and is at most the last finite bound.
+// p99 returns the 99th percentile of the observations made between two samples of a histogram, or 0 if there are none.
+// It always discards at least the slowest minOutliers observations, even if they are more than 1%. The result is
+// rounded up to a bucket's bound, and capped at the last finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

@@ -94,7 +94,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	disk := diskLog{logger: m.cfg.Logger}
 	for sampled := m.started; ; {
 		now := m.cfg.Clock.Now()
-		if left, total, err := m.cfg.Space(); err == nil { // The "disk" health check reports any error.
+		// Ignore an error here, because the "disk" health check reports it.
+		if left, total, err := m.cfg.Space(); err == nil {
 			disk.maybeWarn(ctx, now, left, total)
 		}
 		if now.Sub(sampled) >= sampleInterval {
@@ -172,7 +173,8 @@ func (m *Monitor) report(ctx context.Context) *Report {
 
 func (m *Monitor) buildReport(ctx context.Context) *Report {
 	r := &Report{Version: m.cfg.Version, Started: m.started}
-	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space() // The "disk" health check reports any error.
+	// Ignore an error here, because the "disk" health check reports it.
+	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space()
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
 	m.check(ctx, r)
 	m.measure(r)
@@ -203,7 +205,8 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		switch err := c.Run(ctx); {
 		case err == nil:
 		case c.Name == "disk":
-			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad { // If the disk is nearly full, diskFindings has reported that.
+			// Do not report a nearly full disk here, because diskFindings has already done so.
+			if diskLevel(r.DiskLeft, r.DiskTotal) != Bad {
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:

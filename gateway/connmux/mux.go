@@ -128,7 +128,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	}
 	if c.offersBoth && m.onlyGRPC {
 		m.http2Conns.Store(t, c)
-		return nil, nil, m.passToHTTP(c, t) // net/http speaks HTTP/2 only on a bare tls.Conn.
+		// Pass t unwrapped, because net/http serves HTTP/2 only on a *tls.Conn.
+		return nil, nil, m.passToHTTP(c, t)
 	}
 
 	isGRPC, err := c.sniff()

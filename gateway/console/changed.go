@@ -109,7 +109,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	by := callerOf(r)
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
-		return errEnough // Only h.From and h.To are needed, so do not read the versions.
+		// Stop before the versions are read: only the resolved revisions, h.From and h.To, are needed.
+		return errEnough
 	}, nil)
 	if !errors.Is(err, errEnough) {
 		return err
@@ -235,7 +236,7 @@ func (c *console) loadPrevious(one *pair) error {
 		one.before = versionOf(kv)
 	}
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // The predecessor has just been compacted.
+		return nil // The previous version has just been compacted.
 	}
 	return err
 }

@@ -180,7 +180,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
-		// Other sites may link to the console. Refuse every other kind of cross-site request.
+		// Refuse cross-site requests, except when the user follows a link from another site.
 		if isForeign(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 			return
@@ -236,8 +236,8 @@ func notFoundAt(h *historypb.Head, key string) error {
 	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
 }
 
-// historyEnded returns an error if the history does not reach back to the requested revision, h.From. In that
-// case, a key may have existed even though no version of it is found.
+// historyEnded returns an error if the requested revision, h.From, is older than the start of the member's history. The
+// history then cannot tell whether a key existed at that revision.
 func historyEnded(h *historypb.Head) error {
 	if h.From >= h.Since {
 		return nil
@@ -333,7 +333,7 @@ type view struct {
 	Data                        any
 }
 
-// page returns a handler that renders the result of fill.
+// page returns a handler that calls the fill function, and renders its data with the named template.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		shown, code := name, http.StatusOK

@@ -164,8 +164,7 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// A slash ends the name of a folder. Skip the first byte when searching for the slash, because a name may itself
-	// begin with one.
+	// If name contains a slash, the entry is the folder that ends at that slash. A leading slash does not count.
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true
@@ -181,8 +180,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is how many keys of a folder are counted before each check of countTime. The first fewKeys keys of each
-	// folder are therefore counted even after countTime has passed.
+	// fewKeys is the number of keys that are counted in a folder between two checks of the time limit, countTime. So
+	// even after the time is up, each folder is counted up to fewKeys keys.
 	fewKeys = 250
 )
 
@@ -215,7 +214,8 @@ func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	return nil
 }
 
-// isInLast reports whether the last entry is a folder that contains key.
+// isInLast reports whether key is inside the folder that was listed last. It returns false if the last entry is not a
+// folder.
 func (l *lister) isInLast(key []byte) bool {
 	if len(l.all) == 0 {
 		return false

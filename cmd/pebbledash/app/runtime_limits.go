@@ -73,9 +73,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the number of memtables for which memory is reserved. Each has the size --memtable-mib. Two are for
-	// the state database, which takes any further memtables out of the block cache's memory. Four are for the raft log,
-	// in case the log is still stored in Pebble (the older format).
+	// memTables is the number of memtables, each of size --memtable-mib, for which memory is reserved. Two are for the
+	// state database; if it needs more, it takes their memory from the block cache. The other four are for a raft log
+	// in the older format, which is stored in Pebble.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
@@ -116,7 +116,8 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 			if f == nil || f.Changed || bytes>>20 <= most {
 				continue
 			}
-			_ = f.Value.Set(strconv.FormatInt(most, 10)) // Update the flag so that /flagz shows it. A number always parses.
+			// Update the flag so that /flagz shows the new value. Set cannot fail for an integer.
+			_ = f.Value.Set(strconv.FormatInt(most, 10))
 			return most << 20
 		}
 		return bytes

@@ -39,7 +39,9 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			_ = flags.Set("wal-dir", "") // Unused, and restore would reject it once --data-dir changes below.
+			// Clear --wal-dir, which has no effect anyway. The code below points --data-dir at the staging directory,
+			// and the restore would then reject --wal-dir for being outside --data-dir.
+			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
 		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {

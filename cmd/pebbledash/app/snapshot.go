@@ -33,7 +33,8 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
-		if given == cmd { // The hint does not apply to subcommands.
+		// Subcommands inherit this function, but the hint is meant only for cmd itself.
+		if given == cmd {
 			err = fmt.Errorf("%w; %s", err, hint)
 		}
 		return usageError{err}

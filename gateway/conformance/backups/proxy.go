@@ -44,7 +44,8 @@ func (b *Bucket) NewProxy(tb testing.TB) *Proxy {
 	p := &Proxy{random: rand.New(rand.NewPCG(seeds.First(), 0))}
 	p.bucket = &httputil.ReverseProxy{ErrorLog: log.New(io.Discard, "", 0), Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(target)
-		r.Out.Host = r.In.Host // The request's signature covers the Host header.
+		// Keep the original Host header, because it is part of the request's S3 signature.
+		r.Out.Host = r.In.Host
 	}}
 	p.Server = httptest.NewUnstartedServer(p)
 	p.Config.ErrorLog = log.New(io.Discard, "", 0)

@@ -153,7 +153,7 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)
 		if i%2 == 1 {
-			// The times of revisions are accurate to about a second.
+			// Revision times are accurate only to about a second, so accept any revision of the preceding two seconds.
 			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
 			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
 			require.LessOrEqual(tb, earliest, restoredAt, at)

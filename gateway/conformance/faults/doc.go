@@ -52,13 +52,13 @@
 // their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
 // short logs.
 //
-// Some faults start an operation and then interrupt it. Their names begin with "in a". The operation is called a stage:
-// a restore, start, stop, membership change, compaction, snapshot or backup. An interruption that arrives while the
-// stage is still running is a hit. The test detects hits from log lines and from the time at which the stage ends. The
-// last table of the report counts the hits. A session without a hit fails.
+// Faults whose names begin with "in a" start an operation (a "stage") and then interrupt it. The stages are restores,
+// starts, stops, membership changes, compactions, snapshots and backups. The session fails unless at least one
+// interruption arrives while the stage is still running (a "hit"). The test detects hits from log lines and from the
+// time at which the stage ends. The last table of the report counts them.
 //
-// Compacted revisions cannot be watched again. So for those revisions, the reference is the events that a watch
-// received before the compaction. All watches must agree on these events.
+// The final watch cannot read compacted revisions. For those, the checker uses the events that watches received
+// before the compaction. All watches must agree on these events.
 //
 // A killed member must remember the configuration that it last used. Three faults test this with an outage: they change
 // the membership and then kill all members. In some outages the oldest members are killed first, while the others keep

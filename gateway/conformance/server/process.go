@@ -39,7 +39,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 
 // run starts the process, sends the result on started, and waits for the process to exit.
 func (p *process) run(started chan<- error) {
-	runtime.LockOSThread() // See dieWithParent.
+	runtime.LockOSThread() // dieWithParent requires a locked thread.
 	defer runtime.UnlockOSThread()
 	if err := p.cmd.Start(); err != nil {
 		started <- err

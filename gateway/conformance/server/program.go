@@ -20,9 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires this goroutine to be locked to its thread. The goroutine must unlock the thread before
-		// it returns, or Go terminates the thread. The kernel would then kill any other process that the thread has
-		// started.
+		// dieWithParent requires a locked thread. Unlock it before returning, because Go terminates a thread whose
+		// goroutine exits while locked. That would kill any other child process that was started from the same thread.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

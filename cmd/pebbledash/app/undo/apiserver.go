@@ -125,7 +125,8 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 	return len(p.deleting) > 0, err
 }
 
-// isStuck reports whether the namespace controller cannot list the resources that it has to delete.
+// isStuck reports whether the deletion of a namespace is blocked because the namespace controller cannot discover which
+// resources to delete.
 func isStuck(obj *unstructured.Unstructured) bool {
 	for _, c := range itemsAt(obj, "status", "conditions") {
 		if text(c, "status") == "True" && matchesAny([]string{"NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure"}, text(c, "type")) {

@@ -16,7 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// These are the risks of restoring a workload that creates its own claims. The second replaces the first.
+// These warnings apply to a restored workload that creates its own PersistentVolumeClaims. Once a claim is known to be
+// lost, riskEmptyClaims replaces riskMaybeEmptyClaims.
 const (
 	riskMaybeEmptyClaims = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 	riskEmptyClaims      = "it will create new volume claims, without the old data"
@@ -48,7 +49,9 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) { // A narrow selection might leave out the StatefulSet's claims.
+			// If the user selected objects by resource, name or label, the plan might not include the StatefulSet's
+			// claims.
+			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
 		}
@@ -58,9 +61,9 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps that restore the objects that can create the given PersistentVolumeClaim. If the claim is
-// missing, such an object creates a new, empty one. A maker is either a StatefulSet or a direct or indirect owner of
-// the claim, such as a custom resource.
+// makers returns the steps for the objects that would create a new, empty PersistentVolumeClaim if the given claim were
+// missing. Such an object is either a StatefulSet or a direct or indirect owner of the claim, such as a custom
+// resource.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -86,8 +89,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Skip an onDemand claim unless the plan also restores its namespace or a workload that uses it. In that case,
-		// clear onDemand and treat it like any other claim.
+		// An on-demand claim (see Step.onDemand) is needed if the plan also restores its namespace or a workload that
+		// uses it. Treat a needed claim like any other claim, and skip the rest.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -118,7 +121,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 // guardUnselectedClaims calls guardDeletingClaim for each claim that is being deleted and that the plan does
 // not restore. This case arises if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
-	atRisk := map[string][]*Step{} // the updates of workloads with claims, by namespace
+	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
 		for ref, steps := range index {
 			for _, s := range steps {
@@ -181,7 +184,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // disk, guardDeletingClaim warns the user, and refuses updates to the workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	if len(validation.IsDNS1123Subdomain(name)) > 0 { // The name is empty (no volume), or unsafe to print in a command.
+	// Stop if the claim has no volume, or if the volume's name is unsafe to print in a shell command.
+	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
 	if volume, err := p.get(ctx, Ref{Resource: volumes, Name: name}); err == nil && (volume == nil || isRetained(volume)) {
@@ -200,12 +204,11 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume. Kubernetes
-// cannot rebind a claim.
+// keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume, because
+// Kubernetes cannot rebind a claim.
 //
-// The step restores the claim's old storage request only if that request exceeds the volume's capacity, because a
-// volume cannot shrink. Otherwise the step keeps the current request. In that case, isGrowing reports whether the
-// volume is still smaller than the current request.
+// A volume cannot shrink, so the claim's old size is restored only if it exceeds the volume's capacity. Otherwise the
+// claim keeps its current size, and isGrowing reports whether the volume has yet to grow to that size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

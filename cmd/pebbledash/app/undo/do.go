@@ -80,7 +80,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// Kubernetes has already created an empty default service account in the new namespace, so update that one.
+	// Kubernetes creates an empty default service account in every new namespace. Update that account instead.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
@@ -112,8 +112,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// The step reserves the volume for one claim. With this annotation, Kubernetes would offer the volume to any
-			// claim if the intended claim were bound to another volume.
+			// Remove this annotation so that the volume stays reserved. Otherwise, if the claim were bound to a
+			// different volume, Kubernetes would cancel the reservation and offer this volume to any claim.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -122,12 +122,13 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers reassigns the fields written by the step to their former field managers. Otherwise the next
-// server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake fields set by controllers
-// for fields set by the user.
+// restoreFieldManagers gives the fields that the step wrote back to their former field managers. If the undo kept
+// owning them, the next server-side apply by Helm, Flux or kubectl would conflict. A later undo would also assume that
+// a person had set them, even if a controller had.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	var kept []metav1.ManagedFieldsEntry // controllers' entries, whose fields the recreated object keeps
+	// kept holds the controllers' managedFields entries. A recreated object keeps the fields that they own.
+	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {

@@ -18,7 +18,7 @@ var tools = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
 	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
 	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible uses openapi-generator.
-	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and Lens
+	"dashboard", "headlamp", "mozilla", "node-fetch", // field managers of web consoles and of the Lens IDE
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
@@ -108,8 +108,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the names of managers, separated by commas. If wantTools is set, it lists the tools, such as
-// kubectl. Otherwise it lists the controllers.
+// names returns a comma-separated list of the owners' names. It lists only people's tools, such as kubectl, if
+// wantTools is set, and only controllers otherwise.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -120,13 +120,13 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether obj was written by a person rather than by a controller, judging by its field managers. A
-// tool such as kubectl counts as a person. The first rule that applies decides:
+// isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. It
+// judges by the field managers. An object is declared if any of these holds:
 //
-//   - If a manager owns one of the toolAnnotations, the result is true.
-//   - If fields outside metadata and status have managers, the result is whether one of those managers is a person.
-//   - If only metadata or status has managers, the result is whether one of those managers is a person.
-//   - If obj has no managers, the result is true.
+//   - A manager owns one of the toolAnnotations.
+//   - A person manages a field outside metadata and status.
+//   - A person manages part of metadata or status, and no other field has a manager.
+//   - The object has no managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Leave out the owners of metadata and status. Otherwise a controller's object would count as written by a person
 	// as soon as someone added a label to it.
@@ -139,9 +139,11 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's own manager (fieldManager) from entries, and gives its fields to other managers.
-// Each field goes to the first manager in the list preferred that owns it. If there is none, the field goes to all
-// managers in the list fallback that own it. Any remaining field, such as a defaulted one, is left without a manager.
+// transferFields removes the undo's own entry (fieldManager) from entries, and reassigns each of its fields:
+//
+//   - to the first entry in the preferred list that contains the field;
+//   - otherwise to every entry in the fallback list that contains the field;
+//   - otherwise to no manager. This happens to defaulted fields, for example.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -29,10 +29,12 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation prepares the manifest m for recreating a deleted object. It adds fields from the old version.
+// forCreation completes the manifest m, which will recreate a deleted object, with additional fields from the object's
+// old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore these fields only if they were set explicitly, and not assigned by the control plane. For a pod, a person
-	// must own the field. For a Service, any owner is enough, because an assigned value has no field manager.
+	// Restore a field from assignedFields only if it was set explicitly. In a pod, that means that a person owns the
+	// field. In a Service, it means that the field has any owner, because values that the control plane assigns have
+	// none.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -65,8 +67,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the volume mounts of the live pod, because mounts are immutable. The mounts in oldManifest and newManifest
-	// cannot be used, because they omit the service account token.
+	// Keep the live pod's volume mounts, because mounts are immutable. The mounts in the two manifests differ from the
+	// live ones: they lack the mount of the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

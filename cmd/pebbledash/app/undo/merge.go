@@ -11,7 +11,7 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/value"
 )
 
-// A field is a part of one version of an object.
+// A field holds the value and the owners of a field in one version of an object, old or current.
 type field struct {
 	value  any
 	exists bool
@@ -36,8 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge the elements of a map or list separately only if managedFields records owners for individual elements. It
-	// records none for the elements of an atomic map or list.
+	// Merge a map or list element by element only if managedFields records an owner for its elements. An atomic map or
+	// list has no such owners, and is treated as one value.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -69,8 +69,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 // choose picks either the current or the old version of a whole field. If only controllers wrote the field,
 // choose returns the current version. Otherwise it returns the old version.
 func (m *merger) choose(path string, was, is field) field {
-	// Find out which managers changed the field last. Normally these are its current owners. Kubernetes does not record
-	// which manager removed a field, so assume that its old owners did.
+	// Find the managers that last changed the field. Normally they are its current owners. Kubernetes does not record
+	// which manager removed a field, so attribute a removal to the field's former owners.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -98,9 +98,11 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. sampleItem identifies an arbitrary item, and shows how to
-// match items: by the fields in sampleItem.Key if that is set, and otherwise by value. mergeLists returns false if
-// either version is not a list or has duplicate items.
+// mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
+// duplicate items.
+//
+// sampleItem is the path element of any one item. If it has key fields, items are matched by those fields. Otherwise
+// they are matched by value.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

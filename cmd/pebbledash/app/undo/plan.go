@@ -28,7 +28,7 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values from Was up to, but not including, Last, oldest first. It is set only for
+	// Between holds all values since the target moment except Last, oldest first, starting with Was. It is set only for
 	// PersistentVolumes.
 	Between [][]byte
 }
@@ -53,11 +53,11 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID is used to find the indirect owners of a PersistentVolumeClaim. It maps a deleted object's old UID to
-	// the object's owner references.
+	// ownersByUID maps a deleted object's old UID to the object's owner references. It is used to find the indirect
+	// owners of a PersistentVolumeClaim.
 	//
-	// It lists only the objects that the plan leaves to their controllers (see [Follow]). Pods and run-once objects
-	// such as Jobs are omitted, because their claims are not meant to outlive them.
+	// It holds only objects that the plan leaves to their controllers (see [Follow]). It omits pods, Jobs and other
+	// objects that run once, because a claim that they own is meant to be deleted with them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -85,8 +85,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has nothing to show. It ignores objects that their controllers will update
-// ([Follow]), unless the user has selected them by resource or by name.
+// IsEmpty reports whether the plan has no step to show. A step that leaves an object to its controller ([Follow])
+// counts only if the user selected the object by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
@@ -156,9 +156,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// The newest stored version (c.Last) stands in for the live object, but only if it is comparable with the old one
-	// (c.Was). They are comparable if they have the same API version, and if decoding drops the same parts of both (see
-	// [objects.Losses]).
+	// Use the newest stored version (c.Last) in place of the live object, if it can be compared with the old version
+	// (c.Was). For that, both must have the same API version, and decoding must drop the same unknown fields from both
+	// (see [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -245,8 +245,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A person has scaled the object to 0. That leaves spec.replicas without a field manager, and disables any
-		// autoscaler. So no controller owns the field, and the old replica count is restored.
+		// The workload has 0 replicas, and spec.replicas has no field manager. This happens when a person scales it to
+		// 0, which also disables any autoscaler. No controller owns the field, so restore the old replica count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

@@ -60,8 +60,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps and sorts the plan. Some objects, such as namespaces, are created only if another step
-// needs them (Step.onDemand). finish skips those that no step needs.
+// finish marks the risky steps and sorts the plan. It also skips each on-demand step (see Step.onDemand) that no other
+// step needs, such as the creation of a namespace that would stay empty.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.addRisk(riskOf(s.Before, s.After))
@@ -164,7 +164,9 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				if apierrors.IsForbidden(err) { // The user may have the right to write the object, but not to read its parent.
+				// A user can have permission to write the object but not to read its parent. Assume that the parent
+				// exists.
+				if apierrors.IsForbidden(err) {
 					obj, err = &unstructured.Unstructured{}, nil
 				}
 				if err != nil {
@@ -178,7 +180,8 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the namespace and the CustomResourceDefinition of a step's object. An object may lack either.
+// parents returns the namespace of the step's object, if it is namespaced, and its CustomResourceDefinition, if it is a
+// custom resource.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
@@ -233,7 +236,9 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 		listed[s.Namespace] = true
 		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
 		if apierrors.IsForbidden(err) {
-			continue // isAutoscaled still detects most autoscaled workloads from their managedFields.
+			// Carry on without this namespace's autoscalers. isAutoscaled can still recognize most autoscaled workloads
+			// by their managedFields.
+			continue
 		}
 		if err != nil {
 			return fmt.Errorf("cannot list autoscalers: %w", err)

@@ -17,9 +17,9 @@ type Specificity int
 
 // The values of Specificity, from the least to the most precise.
 const (
-	ByScope    Specificity = iota // -n shop, -A
-	ByResource                    // rolebindings
-	ByName                        // jobs/pay
+	ByScope    Specificity = iota // by namespace, as with "-n shop" or "-A"
+	ByResource                    // by resource, as with "rolebindings"
+	ByName                        // by name, as with "jobs/pay"
 	never
 )
 
@@ -38,7 +38,7 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is the minimum [Specificity] that the user's selection needs to bypass the rule.
+	// override says how precisely the user must select an object, for example by name, to restore it despite the rule.
 	override Specificity
 	// risk describes the irreversible effect of restoring an object that falls under the rule.
 	risk string
@@ -103,7 +103,8 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 		corev1.SecretType(text(old, "type"))):
 		return &credential
 	case kind == kindClaim && controller != nil && controller.Kind != kindPod && old.GetDeletionTimestamp() == nil:
-		return nil // Restore the claim. Otherwise its controller would create an empty one.
+		// Restore the claim although a controller owns it. Otherwise the controller would create an empty claim.
+		return nil
 	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
 	case objects.IsAutoCreated(old):
@@ -164,8 +165,8 @@ func (r *rule) advice() string {
 
 // Caution explains why applying an old manifest of obj may do harm. reason is "" if there is nothing to warn about.
 //
-// omit reports whether to leave obj out of a set of manifests by default. It is true for certificate requests and for
-// objects that hold a controller's state, because users do not write manifests for them.
+// The second result is true if exported manifests should leave obj out by default. This applies to certificate requests
+// and to objects that hold a controller's state, because users do not write manifests for them.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -174,8 +175,8 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf describes the irreversible effect of a change. It returns "" if there is none. If the change creates
-// the object, the first argument is nil.
+// riskOf describes the irreversible effect of a change, or returns "" if there is none. Its first argument is nil for a
+// creation.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

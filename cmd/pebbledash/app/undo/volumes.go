@@ -71,8 +71,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check its volume: %w", err)
 	}
-	// Check that the claim is still missing, and do so after reading the volume. If another client has just restored
-	// the claim, the volume may be bound to it again. Reserving the volume would then break that binding.
+	// Now that the volume has been read, check that the claim is still missing. If another client has just restored the
+	// claim, the volume may be bound to it again, and reserving the volume would break that binding.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether it exists again: %w", err)
@@ -101,7 +101,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
 	volume.reserve(claim.Ref)
-	volume.needs = slices.Clone(claim.needs) // Namespace first, or another user could create it and claim the data.
+	// Restore the claim's namespace before the volume. Otherwise another user could create that namespace and a claim
+	// of the same name, and get the volume's data.
+	volume.needs = slices.Clone(claim.needs)
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
@@ -157,12 +159,12 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
-		_ = unstructured.SetNestedStringMap(s.After.Object, ref, "spec", "claimRef") // It cannot fail: a volume has a spec.
+		_ = unstructured.SetNestedStringMap(s.After.Object, ref, "spec", "claimRef") // This cannot fail, because a volume has a spec.
 	}
 }
 
-// rebindSurvivingClaim handles a recreated volume whose claim still exists. It adds the claim's UID to the
-// volume's spec.claimRef. A claim that has been bound before accepts its volume only if that UID is there.
+// rebindSurvivingClaim handles a recreated volume whose claim still exists. It adds the claim's UID to the volume's
+// spec.claimRef. Without the UID, Kubernetes would not bind the volume to a claim that has been bound before.
 func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	ref := claimOf(s.After)
 	if ref == (Ref{}) {
@@ -183,8 +185,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives returns errChanged if s creates a volume whose claimRef has the UID of a claim that is
-// gone or being deleted. Kubernetes would reclaim such a volume, and might erase its disk.
+// checkClaimSurvives applies to a step that creates a volume with a claim's UID in its claimRef. It returns errChanged
+// if that claim is gone or being deleted, because Kubernetes would then reclaim the volume and might erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
