@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// maxComparisons limits the attempts to compare the members after one compaction. Each attempt reads all keys, and a
-// member may be down for a long time.
+// maxComparisons limits how often the monitor tries to compare the members' data after one compaction. Without a limit
+// it would keep retrying while a member is down, and each attempt reads all keys.
 const maxComparisons = 3
 
 // corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.

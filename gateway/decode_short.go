@@ -12,12 +12,13 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errTooLargeForAsync means that a request needs the protobuf decoder and is larger than maxAsyncBytes. That decoder
-// copies the data, and a large copy would delay the goroutine that reads the connection.
+// errTooLargeForAsync means that a request is larger than maxAsyncBytes and cannot be decoded by this file. The
+// protobuf decoder could decode it, but would copy the data, and a large copy would delay the goroutine that reads the
+// connection.
 var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
-// The decode functions below return requests that point into the input. They reject any input that protobuf rejects.
-// They may also return errTooLargeForAsync.
+// The decode functions below do not copy: the keys and values of the decoded request point into the input. They reject
+// any input that the protobuf decoder rejects. They may also return errTooLargeForAsync.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fieldDecoder{b: b}
@@ -89,7 +90,7 @@ type shortTxn struct {
 type shortOp struct {
 	op  pb.RequestOp
 	ops [1]*pb.RequestOp
-	// Only one of these three pairs is used, depending on the kind of the operation.
+	// Each pair of fields below is a request and its oneof wrapper. An operation uses only one of the three pairs.
 	put      pb.PutRequest
 	ofPut    pb.RequestOp_RequestPut
 	get      pb.RangeRequest
@@ -236,7 +237,7 @@ func (f *fieldDecoder) compare(t *shortTxn) {
 	}
 }
 
-// op decodes the only operation of a branch.
+// op decodes a transaction's success or failure branch, which must have exactly one operation.
 func (f *fieldDecoder) op(o *shortOp) []*pb.RequestOp {
 	o.ops[0] = &o.op
 	tag, _, v := f.next()

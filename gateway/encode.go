@@ -99,7 +99,7 @@ type listWriter struct {
 	bytesLeft int
 }
 
-// An alias is a value that is sent without being copied.
+// An alias refers to a large value that is passed to gRPC as is, instead of being copied into a chunk.
 type alias struct {
 	// offset is the position in the current chunk at which the value is inserted.
 	offset int
@@ -110,8 +110,8 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Get a chunk for the remaining bytes plus maxVarintFieldBytes. Without this margin, the check above would find
-		// too little room and start another chunk for the list's last few bytes.
+		// Ask for maxVarintFieldBytes more than the bytes that remain. Without this margin, ensureRoom would start yet
+		// another chunk for the list's last few bytes.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

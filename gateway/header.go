@@ -2,7 +2,7 @@ package gateway
 
 import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-// A headers value fills in the response header of every answer.
+// headers fills in the response header of every answer.
 type headers struct {
 	clusterID, memberID uint64
 	store               Store
@@ -13,8 +13,8 @@ func newHeaders(store Store) headers {
 	return headers{clusterID: st.ClusterID, memberID: st.MemberID, store: store}
 }
 
-// fill sets all fields of h, and returns h. The revision argument must be the revision that the store returned with its
-// answer, or 0 for the current revision. Any other revision might be unsafe to show to the client.
+// fill sets all fields of h, and returns h. Pass the revision that the store returned with its answer, or 0 for the
+// current revision. Do not pass any other revision, because it might not be safe to show to clients yet.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.store.Revision()

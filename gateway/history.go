@@ -112,7 +112,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
-	if r.Visible != nil { // r.Visible can only narrow what the caller sees.
+	if r.Visible != nil { // Apply r.Visible in addition to the caller's permissions.
 		req.Visible = func(key []byte) (bool, error) {
 			if ok, err := r.Visible(key); !ok || err != nil {
 				return false, err
@@ -125,7 +125,7 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}
 	return s.history.readVersions(ctx, &req, func(h *historypb.Head) error {
 		if s.users.PredatesUsers(by) {
-			return rpctypes.ErrGRPCPermissionDenied // The first users or roles were added after the request began.
+			return rpctypes.ErrGRPCPermissionDenied // Users or roles were first created during this request.
 		}
 		return begin(h)
 	}, emit)

@@ -14,8 +14,9 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Every call first passes through Server.tap, before a goroutine is started for it. It then passes through Server.unary
-// (unary_call.go) or Server.stream (server_stream.go), unless it becomes an asyncCall.
+// Every call first passes through Server.tap, before a goroutine is started for it. A call that is served in a batch
+// then becomes an asyncCall. Any other call passes through the interceptor Server.unary (unary_call.go) or
+// Server.stream (server_stream.go).
 
 // tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls by
 // client version. It runs on the goroutine that reads the connection, and must not block.

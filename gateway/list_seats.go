@@ -25,8 +25,8 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because leave can call itself: h.visit.Leave starts requests that were waiting,
-	// these may free this list's answer, and freeing the answer calls leave.
+	// NB: this method is reentrant, so a mutex would deadlock. h.visit.Leave starts waiting requests. One of them may
+	// free this list's answer, which calls this method again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}

@@ -49,9 +49,9 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: the transaction uses ctx, so cancelling the lock or election call also cancels the transaction. As in etcd,
-	// the caller's key may then stay in the queue of waiters. Removing that key later would be unsafe, because the key
-	// might by then belong to the caller's next attempt.
+	// NB: cancelling a lock or election call cancels ctx, and with it this transaction. The transaction may still have
+	// added the caller's key to the queue of waiters. As in etcd, the key is left there. Deleting it later would be
+	// unsafe, because the caller may have retried and be using the same key.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 

@@ -59,10 +59,12 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot. It must not change: older migrate commands cannot
-	// fill a gap, and detect one by comparing Base with their snapshot's compacted revision.
+	// Base is the compacted revision of the migration's first snapshot. It must not change, because older versions of
+	// "pebbledash migrate" rely on it. They cannot fill a gap in the revisions, and detect such a gap by comparing Base
+	// with the compacted revision of their own snapshot.
 	Base int64 `json:"base"`
-	// GapEnd is the compacted revision of the last snapshot that had to fill a gap, or 0. Versions below it may be missing.
+	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
+	// compacted before they were copied. Versions below GapEnd may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be mirrored until Empty is
 	// set.
@@ -184,7 +186,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			return migratingError(s.store)
 		}
 		if r.Base > max(m.running.Base, m.running.GapEnd, s.store.Revision()) {
-			// The source has compacted revisions that were not copied yet.
+			// Record a gap: the source has compacted revisions before they were copied.
 			m.running.GapEnd = r.Base
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
@@ -438,8 +440,8 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// A row is surplus if this cluster has it but the source did not send it. The signing secret is an exception: the
-	// source never sends it, but a login to this cluster can create it.
+	// isSurplus reports whether a row of this cluster's auth table is absent from the source's rows. It ignores the
+	// secret that signs tokens: the source never sends that row, but a login to this cluster can create it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

@@ -13,8 +13,8 @@ import (
 // microseconds, but it may need the disk.
 const readDelayLimit = time.Millisecond
 
-// A batchReader answers readBatches. It keeps one worker goroutine alive between batches: growing the stack of a new
-// goroutine costs as much as a read.
+// A batchReader answers readBatches. It reuses one worker goroutine for successive batches, because a new goroutine
+// would have to grow its stack, which takes as long as a read.
 type batchReader struct {
 	// work passes a batch to the worker goroutine. A send succeeds only if the worker is idle.
 	work chan *readBatch
@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds other calls that admission control has let in, but that have not been woken yet. Each answered read
-	// frees its share of the concurrency limit, which can admit a waiting call. [readBatch.notify] wakes these calls.
+	// handoff holds calls outside this batch that have been admitted but not woken yet. They were admitted when this
+	// batch's reads finished and freed their seats. [readBatch.notify] wakes them.
 	handoff admission.Handoff
 }
 

@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the server's cached alarms and users. Call it once the store has begun to call
-// [Server.RecordsChanged], because the server has missed any changes before that.
+// ReloadRecords refreshes the server's cached alarms and users. Call it after [Server.RecordsChanged] has been
+// registered with the store, to pick up the changes that were made before the registration.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

@@ -46,7 +46,7 @@ func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRe
 		return nil, toGRPC(err)
 	}
 	if s.users.PredatesUsers(by) {
-		return nil, rpctypes.ErrGRPCPermissionDenied // The first users or roles were added after the request began.
+		return nil, rpctypes.ErrGRPCPermissionDenied // Users or roles were first created during this request.
 	}
 	return found, nil
 }

@@ -40,9 +40,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves the calls that this server makes to itself on behalf of clients (gateway/loopback), and the gRPC
-	// calls that arrive through net/http. It does not limit the number of streams, because blocked Lock calls could use
-	// up any such limit. Its load is still bounded, by the limits on the clients' own calls.
+	// inner is a second gRPC server. It serves the calls that this server makes to itself on behalf of clients
+	// (gateway/loopback), and the gRPC calls that arrive through net/http. It has no limit on concurrent streams,
+	// because waiting Lock calls could exhaust any limit. The limits on the clients' original calls bound its load.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

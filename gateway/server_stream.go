@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is the grace period, in election timeouts, for open streams that require a leader. Such a stream
-// is ended once this member has had no leader for that long. New calls are refused as soon as the leader is lost.
-// Streams get a grace period because they are costlier to restart.
+// leaderlessTimeouts is how many election timeouts this member may go without a leader before it ends the open streams
+// that require one. New calls are refused at once, but streams get this grace period because restarting them is costly.
 const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. It keeps the call's state in a heap-allocated [serverStream]

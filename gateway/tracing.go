@@ -103,8 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// from and to list the possible start and end steps of the span, in order of preference. Steps that the call has
-	// not reached are skipped.
+	// The span starts at the first step in the list "from" that the call has reached, and ends at the first such step
+	// in the list "to".
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},
@@ -136,7 +136,7 @@ func (c *tracedCall) end(err error) {
 			to = now
 		}
 		if to.Before(from) {
-			continue // The entry was committed before this member logged it.
+			continue // Skip the commit span if the entry was committed before this member logged it.
 		}
 		_, span := c.tracer.tracer.Start(c.ctx, s.name, trace.WithTimestamp(from))
 		if !ok {

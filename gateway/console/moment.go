@@ -44,8 +44,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now". For the start of a period use
-// [console.parseStart], because there the zero Moment means the beginning of the history.
+// momentOf parses a time or a revision. It returns the zero Moment for "now". Do not use it for the start of a period,
+// where the zero Moment means the beginning of the history; use [console.parseStart] instead.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -69,8 +69,7 @@ type pageMoment struct {
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
 	// gave a time.
 	Revision, Millis int64
-	// Lacks is set if the history does not reach back to the shown moment. The field Since says where the history
-	// begins.
+	// Lacks is set if the shown moment is older than the history. Since records where the history begins.
 	Lacks bool
 	Since *historypb.Head
 	// Action is the URL path of the link that leads back to the present. Fields holds the link's parameters.
@@ -100,8 +99,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin fixes t at the revision that a history response reports (h.From), so that later reads see the same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never clear t.Lacks. Only a page's first read asks for the user's time, so only that read can detect that the
-	// history begins after that time. Later reads ask for the pinned revision.
+	// Once t.Lacks is set, leave it set. Only the page's first read can detect that the requested time is older than
+	// the history, because later reads ask for the pinned revision instead of that time.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -43,7 +43,8 @@ type storePage struct {
 	HasPlots bool
 	Rows     []resourceRow
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. Both cover all rows.
+	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. Their numbers are summed
+	// over all resources in Rows.
 	Namespaces, Managers []v1alpha1.Share
 }
 
@@ -123,8 +124,8 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		defer func() { <-c.countSem }()
 		var of result
 		defer func() {
-			// Recover here, because net/http does not recover panics on this goroutine. A panic is possible, because
-			// k8s.io/apiserver aborts a late response by panicking.
+			// k8s.io/apiserver panics to abort a response that has timed out. Recover here, because net/http recovers
+			// panics only on the handler's own goroutine.
 			if p := recover(); p != nil {
 				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
 			}

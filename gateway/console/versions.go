@@ -74,9 +74,9 @@ type versionsPage struct {
 	Key      string
 	Folder   string
 	Versions []versionRow // newest first
-	Older    int64        // the newest revision of the next page
+	Older    int64        // the revision at which the next, older page starts
 	Head     *historypb.Head
-	Now      bool // Versions includes the current version
+	Now      bool // set if the page includes the current version
 	Command  string
 }
 

@@ -61,7 +61,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 			return conn, nil
 		}
 		if !isLearner(failed) {
-			return nil, errors.Join(failed, err) // err explains why no voter could serve the call.
+			return nil, errors.Join(failed, err) // err is from the attempt on the voters.
 		}
 	}
 	return nil, err
@@ -79,21 +79,21 @@ func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) |
 
 func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
 
-// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. If onConnect returns this
-// error, First tries the next endpoint.
+// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. Call it from the onConnect
+// callback of [First], and return its error, to make First skip such a member.
 func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
-	// The member checks for a CORRUPT alarm before it validates a request. So an empty request is enough: it reads
-	// nothing, and needs no permission.
+	// Send an empty Range request as a probe. It is invalid, so it reads nothing and needs no permission. It still
+	// detects a CORRUPT alarm, because the member checks for the alarm before it validates the request.
 	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Serializable: true}); isCorrupt(err) {
 		return err
 	}
 	return nil
 }
 
-// first makes one pass over the endpoints for [First]. On each new connection it calls greet (logIn or ping), and then
-// onConnect. learners lists the endpoints that refused a call because they are learners.
+// first tries each endpoint once, on behalf of [First]. On each new connection it calls the greet callback (logIn or
+// ping), and then onConnect. It also returns the endpoints that refused a call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,

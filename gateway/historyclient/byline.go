@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written v. prev is normally the previous version of v's key. If
-// the previous version is unknown, prev is either nil or a version of a different key.
+// AuthorsFunc returns the users who may have written v. prev is the preceding version of the same key, if that is
+// known. Otherwise prev is nil or belongs to a different key.
 type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.
@@ -64,7 +64,7 @@ func describe(a *historypb.Author) string {
 	if a.Impersonator != "" {
 		text = a.Impersonator + " as " + text
 	}
-	// Omit the groups that the user's name implies.
+	// Omit the groups that are obvious from the user's name, such as system:nodes for a node.
 	groups := slices.DeleteFunc(slices.Clone(a.Groups), func(g string) bool {
 		return g == "system:authenticated" || g == "system:nodes" && strings.HasPrefix(a.User, "system:node:") ||
 			strings.HasPrefix(g, "system:serviceaccounts") && strings.HasPrefix(a.User, "system:serviceaccount:")

@@ -46,8 +46,8 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// CORS headers are not enough, because they only hide the response from the page. A browser submits a
-	// cross-origin HTML form without a preflight request, so the server itself must refuse the form.
+	// CORS headers are not enough: they stop a web page from reading the response, but not from sending the request. A
+	// browser submits a cross-origin HTML form without a preflight, so the server itself must refuse it.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

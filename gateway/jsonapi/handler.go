@@ -113,7 +113,7 @@ func (h *Handler) init() {
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		bounded := *r // Copy r, because net/http inspects the original's Body.
+		bounded := *r // Change a copy of r, because net/http still needs the original r.Body.
 		bounded.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
 		mux.ServeHTTP(w, &bounded)
 	}))

@@ -21,8 +21,8 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. For example, users.JSONHeader makes the server ignore a call's certificate. If that key were dropped,
-// the clients of a JSON proxy would be authenticated by the proxy's own certificate.
+// authentication. For example, a JSON proxy sets users.JSONHeader so that the server ignores the proxy's certificate.
+// If that key were dropped, the proxy's clients would get the proxy's permissions.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
@@ -59,8 +59,9 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// Restore only the caller's address, which admission needs to tell clients apart. Use the last address in the
-		// header: grpc-gateway has appended that one, but the client can forge the earlier ones.
+		// On the untrusted connection, restore only the caller's address. Admission control needs it to tell clients
+		// apart. Use the last address in X-Forwarded-For, which grpc-gateway has appended. The client can forge the
+		// earlier ones.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

@@ -28,9 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is used in the advice for errTooLarge: if revision r deletes too many keys for one batch, the
-	// user should compact the source at r+spreadRevisions. The migration can then spread the deletions over the
-	// revisions of the resulting [gap].
+	// spreadRevisions is a margin used in the error message for errTooLarge. If revision r deletes too many keys for
+	// one batch, the message tells the user to compact the source at r+spreadRevisions. That creates a [gap], and the
+	// migration can spread the deletions over the gap's revisions.
 	spreadRevisions = 100
 )
 
@@ -167,8 +167,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once it has enough leases to fill a message. Only the first message of a batch can carry
-// leases.
+// flushLeases sends the batch if its lease grants and revocations fill one message. They cannot be spread over several
+// messages, because only the first message of a batch can carry them.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -186,9 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a [gap] lack some of their changes, because the source compacted them before they were copied.
-	// Only compacted revisions are allowed to be incomplete. So compact the destination up to the last added revision,
-	// but not beyond the end of the gap.
+	// Compact the destination as the [gap] is filled: up to the last added revision, but not beyond the end of the gap.
+	// The revisions in a gap lack some of their changes, and that is allowed only for compacted revisions.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
@@ -223,9 +222,11 @@ func (b *batch) drain(ctx context.Context) error {
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
-		// The text of this refusal differs between releases, but it always mentions the batch.
+		// The destination has refused a batch as too large. The wording of this error differs between releases, but
+		// always contains "batch".
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// A large revision fills its batch, so it is the last one in it.
+			// The oversized revision is the last one in the refused batch, because a full batch takes no more
+			// revisions.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("revision %d of the source is %w; if it deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again (destination: %w)",

@@ -42,7 +42,8 @@ type cluster struct {
 	maintenance pb.MaintenanceClient
 	auth        pb.AuthClient
 	migration   migrationpb.MigrationClient
-	// runsPebbledash is false for etcd. Unlike etcd, Pebbledash may skip revisions.
+	// runsPebbledash is true if the cluster runs Pebbledash, and false if it runs etcd. Unlike etcd, Pebbledash may
+	// skip revision numbers.
 	runsPebbledash bool
 }
 
@@ -99,14 +100,14 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 }
 
 const (
-	// connectLimit is the timeout for connecting to each URL except the last one tried. The timeout is shorter than
+	// connectLimit is the timeout for connecting to a member while there are other URLs left to try. It is shorter than
 	// gRPC's default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the attempt fails.
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
 	answerLimit = 2 * time.Minute
-	// scanLimit replaces answerLimit if the member must read its whole store before it answers.
+	// scanLimit is used instead of answerLimit for Hash and HashKV, which read the member's whole store.
 	scanLimit = 30 * time.Minute
 )
 
@@ -160,7 +161,8 @@ func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 	return r.GetHeader(), err
 }
 
-// isPebbledash reports whether the cluster has the Migration service. A permission error counts as yes.
+// isPebbledash reports whether the cluster runs Pebbledash, by calling its Migration service. A permission error also
+// shows that the service exists.
 func (c *cluster) isPebbledash(ctx context.Context) (bool, error) {
 	_, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
 	switch status.Code(err) {
@@ -217,8 +219,8 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 
 // compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// Only a watch can report the compacted revision, but a read is cheaper. So read first, and open a watch only
-	// if the read fails because the given revision is compacted.
+	// Only a watch can report the compacted revision, but a watch costs more than a read. So first try a read at the
+	// given revision, and open a watch only if that revision turns out to be compacted.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

@@ -41,9 +41,9 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// The mismatch may be harmless. An etcd restore with --bump-revision leaves a row without a key in bbolt, and
-		// etcd includes that row in every later hash. No client can see the row, and the destination lacks it. So
-		// compute the source's hash again from a snapshot, in the way that the destination hashes its data.
+		// The mismatch may be harmless. Restoring etcd with --bump-revision leaves a bbolt row that has no key. Clients
+		// cannot see this row, so it is not migrated, but etcd includes it in every hash. To exclude the row, download
+		// a snapshot of the source and hash it as the destination would.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}
@@ -79,9 +79,8 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: HashKV at exactly the compacted revision returns the hash from before the compaction. The destination may
-	// never have had that state. So if revision is at or below the compacted revision, hash the current state
-	// instead.
+	// NB: if revision is at or below the compacted revision, hash the current state instead. At exactly the compacted
+	// revision, HashKV returns a hash of the data before the compaction, which the destination may never have held.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -107,9 +106,9 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination's TTL first, because a lease ends at the source before it ends at the destination. In
-		// the opposite order, a lease that ends on both sides between the two reads would seem to be missing from the
-		// destination.
+		// Read the destination's TTL before the source's. A lease ends at the source first, and at the destination
+		// later. If the source were read first, the lease could end in both clusters between the two reads, and would
+		// wrongly appear to be missing from the destination.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash that both clusters had at the revision FinishResult.Compared. That revision can be lower than
-	// the final one, because leases can expire after the comparison.
+	// Hash is the hash on which both clusters agreed, and Compared is the revision at which it was computed. Compared
+	// can be lower than Revision, because leases can expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -57,8 +57,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// Treat ErrFinished as success if this call has asked the destination to finish. An earlier attempt may have
-	// succeeded although its response was lost.
+	// Treat ErrFinished as success if one of our own attempts has asked the destination to finish. That request may
+	// have succeeded even though its response was lost.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}
@@ -90,9 +90,9 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls check for each URL of the source, until one call succeeds. It does not retry, because the operator
-// may have stopped the source for good. revision is the migration's final revision, and is used only in the error
-// message.
+// checkSource runs the callback against each URL of the source in turn, until one call succeeds. It tries each URL only
+// once, because the operator may have shut the source down permanently. The revision is the migration's final revision,
+// and appears only in the error message.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)
@@ -112,7 +112,7 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errLeftBehind) {
-		return w.head - revision, nil // The revisions are compacted and cannot be examined, so count them all.
+		return w.head - revision, nil // The changes are compacted, so count every revision as lost.
 	}
 	return w.count, err
 }
@@ -161,7 +161,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	return done, err
 }
 
-// catchUp mirrors the changes up to a revision, and then mirrors the leases. refreshTTLs is passed to followLeases.
+// catchUp mirrors the changes up to a revision, and then mirrors the leases. If refreshTTLs is set, it also copies the
+// TTLs of leases that the destination already has.
 func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) error {
 	m.head = revision
 	if err := m.follow(ctx, revision); err != nil {

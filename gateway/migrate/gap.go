@@ -22,17 +22,18 @@ const (
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot of the source contains the gap's puts that survived the compaction, but not the gap's deletions. So
-// the migration generates a deletion for each key that is in the destination but not in the snapshot. It appends these
-// deletions to the changes of the gap's first revisions. It then compacts the destination at the source's compacted
-// revision. The compaction drops the generated deletions, and leaves both clusters with the same history.
+// A newer snapshot of the source does not record which keys were deleted during the gap. So the migration fills the gap
+// in these steps:
 //
-// A delayed batch or a second migration may write the gap's first revisions before this migration does. The destination
-// then skips this migration's copy of those revisions, including the generated deletions. To find the keys that were
-// not deleted, the migration lists the destination's keys again just before the gap ends.
+//  1. It finds the keys that are in the destination but not in the snapshot.
+//  2. It generates a deletion for each of these keys, and adds the deletions to the gap's first revisions.
+//  3. Just before the gap ends, it repeats step 1 and deletes any keys that remain. Keys can remain if a delayed
+//     batch or a second migration wrote those revisions first, because the destination skips revisions that it has.
+//  4. It compacts the destination at the source's compacted revision. That drops the generated deletions, and leaves
+//     both clusters with the same history.
 //
-// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So a migration that
-// stops with deletions left still sees a gap when it resumes, and finds the remaining keys again.
+// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So if it is interrupted
+// before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
 	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. replan sets it to nil.
@@ -46,9 +47,8 @@ type gap struct {
 	end int64
 }
 
-// findGap returns the [gap]: the revisions that the source compacted before the destination received them. The gap may
-// be empty. findGap compares the destination's keys with the snapshot to find the keys that must be deleted. compacted
-// is the snapshot's compacted revision.
+// findGap returns the [gap] between the destination's revision and the snapshot's compacted revision. The gap may be
+// empty. findGap also plans the deletion of the keys that the destination has but the snapshot lacks.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -103,8 +103,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds to the batch the deletions (see [gap]) that are planned for revisions below the given revision. Call it
-// before adding that revision's changes.
+// advance adds the generated deletions (see [gap]) of all earlier revisions to the batch. Call it before adding the
+// changes of the given revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -137,7 +137,7 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds to the batch the deletions that are planned for revisions below the given revision.
+// deleteBefore adds the planned deletions to the batch, up to but not including the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

@@ -105,8 +105,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Finishing a migration may enable authentication at the destination, which then refuses anonymous calls. Retry
-		// after such a refusal: the next attempt logs in.
+		// Finishing a migration may enable authentication at the destination. This attempt's connection has no token
+		// then, so its calls are refused. Retry in that case, because the next attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -123,7 +123,7 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	}
 }
 
-// A transientError causes another attempt.
+// A transientError is an error after which the migration makes another attempt.
 type transientError string
 
 func (e transientError) Error() string { return string(e) }
@@ -148,9 +148,11 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf returns the index of the destination URL for attempt n, given the number of source URLs. Each attempt
-// moves on to the next URL of both clusters. Each new pass over the source URLs starts one destination URL later, so
-// that every pair of URLs is tried. The caller must reduce the index modulo the number of destination URLs.
+// destinationOf returns the index of the destination URL for attempt n, given the number of source URLs. The caller
+// must reduce the index modulo the number of destination URLs.
+//
+// Successive attempts try every pair of source and destination URLs. With two of each, the pairs are (0,0), (1,1),
+// (0,1) and (1,0).
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -261,7 +263,8 @@ func (m *mirror) begin(ctx context.Context) error {
 		err = m.copyNewSnapshot(ctx)
 	}
 	if errors.Is(err, errTooLarge) {
-		// The next run must not reuse the snapshot, which keeps the large revision even if the source compacts it.
+		// Remove the snapshot. It contains the oversized revision, so a run that reused it would fail again, even after
+		// the source has compacted that revision.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {
@@ -317,8 +320,8 @@ var errAborted = errors.New("the migration was aborted; the destination now acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also mentions any
-// writes that the source has received since then, because "migrate finish" may have been killed before reporting them.
+// checkNotFinished returns ErrFinished if the migration from this source is finished. If the source has received writes
+// since then, the error says so. "migrate finish" normally reports such writes, but it may have been killed first.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
@@ -333,15 +336,15 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction adds the source's compaction to the batch, once the batch has reached the compacted revision.
+// forwardCompaction asks the destination to compact at the source's compacted revision, as part of the current batch.
+// It does nothing until that revision has been added to a batch.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
 	}
 }
 
-// follow mirrors the watched changes until the destination reaches the given revision. If that revision is 0, follow
-// continues indefinitely.
+// follow mirrors the watched changes until the destination reaches the given revision. Pass 0 to follow indefinitely.
 func (m *mirror) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -418,9 +421,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: trust progress notifications only from Pebbledash. etcd may send a notification before the events that
-		// it covers (etcd issue 15220). With etcd, the events alone show the progress, because etcd never skips a
-		// revision.
+		// NB: ignore progress notifications from etcd, which may send one before the events that it covers (etcd issue
+		// 15220). They are needed only from Pebbledash. In etcd every revision has an event, so the events alone show
+		// the progress.
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {
@@ -432,9 +435,11 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld advances m.head to the newest revision in the spool, if the given time is more than pollInterval
-// ago. Normally a poll of the source updates m.head, but there are no polls while changes are being sent. With a stale
-// m.head, a destination that falls behind would be reported as InStep.
+// refreshHeadIfOld advances m.head to the newest revision in the spool, if more than pollInterval has passed since the
+// given time.
+//
+// The source is not polled while changes are being sent, so m.head can become stale. The migration would then report
+// the phase InStep even though the destination is falling behind.
 func (m *mirror) refreshHeadIfOld(since time.Time) {
 	if m.cfg.Clock.Since(since) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -480,8 +485,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// If refreshTTLs is set, copy the TTL even if the destination has the lease. The source may have reused the
-		// lease ID with a different TTL.
+		// Skip a lease that the destination already has, unless refreshTTLs is set. A refresh is needed because the
+		// source may have reused the lease ID with a different TTL.
 		if there[id] && !refreshTTLs {
 			continue
 		}

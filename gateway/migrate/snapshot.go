@@ -62,8 +62,8 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snap
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
 	last = max(last, compacted)
-	// The snapshot is usable only if it is intact and ahead of the destination, and the source still has all changes
-	// that follow it.
+	// The snapshot is usable only if it is intact, it is newer than the destination, and the source still has all the
+	// changes since the snapshot.
 	if err != nil || last <= dstRevision || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
 		_ = file.Close()
 		return nil
@@ -141,8 +141,8 @@ func (m *mirror) lockWorkDir() (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Some network file systems cannot lock a directory, so ignore all errors except EWOULDBLOCK. If there is no
-	// lock and two processes write the snapshot at once, the check of the snapshot's hash detects the damage.
+	// Fail only if another process holds the lock (EWOULDBLOCK). Ignore other errors, because some network file systems
+	// cannot lock a directory. Two processes may then write the snapshot at once, but its hash reveals the damage.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")

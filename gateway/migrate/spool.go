@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// completeEnd is the file offset just past the last complete response. Later records are the first fragments of a
-	// large WatchResponse, and may end in the middle of a revision.
+	// completeEnd is the file offset just past the last complete response. Any records after it belong to a fragmented
+	// WatchResponse that has not fully arrived, so they may end in the middle of a revision.
 	completeEnd int64
 	// newest is the highest revision in the header of any response.
 	newest int64

@@ -12,7 +12,7 @@ import (
 )
 
 // A lease expiry at the source does not count as a client write, because leases keep expiring for an hour after the
-// last kube-apiserver has stopped. It is safe if an expiry is not mirrored: the destination expires the same lease by
+// last kube-apiserver has stopped. Such an expiry need not be mirrored: the destination expires the same lease by
 // itself.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
@@ -120,7 +120,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r == nil // Only a missing lease has ended. A TTL of 0 means under a second left.
+		leaseEnded[id] = r == nil // A lease with a TTL of 0 has not ended: it has under a second left.
 	}
 	return leaseEnded[id], nil
 }

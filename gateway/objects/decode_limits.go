@@ -85,8 +85,8 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes returns the total length of the paths of v and of all values nested in v. pathLen is the length of
-// v's own path. If v is nested too deeply, the result exceeds maxPathBytes.
+// pathBytes returns the combined length of the field paths of v and of everything nested in v. pathLen is the length of
+// the path to v. If the nesting is deeper than maxDepth, pathBytes returns more than maxPathBytes.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {
 		return maxPathBytes + 1

@@ -52,5 +52,5 @@ func lines(obj *unstructured.Unstructured) ([]string, error) {
 		return nil, fmt.Errorf("cannot write an object as YAML: %w", err)
 	}
 	all := difflib.SplitLines(string(text))
-	return all[:len(all)-1], nil // The last element is the text after the last newline.
+	return all[:len(all)-1], nil // Drop the blank element after the final newline.
 }

@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is the longest time by which a managedFields entry may predate the creation of its object.
-	// An older entry is assumed to have been copied from a manifest.
+	// maxCreateDelay is how much older than its object a managedFields entry may be. An entry that is older still is
+	// assumed to have been copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,9 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Keep only the entries that this write may have touched. A write updates the timestamp of its field manager's
-	// entry, so an entry that predates the time computed above is from an earlier write. Keep entries without a
-	// timestamp, because a write to the scale subresource sets none.
+	// Keep only the managedFields entries that this write may have touched. A write updates the timestamp of its
+	// manager's entry, so entries older than the cutoff computed above come from earlier writes. Keep entries without a
+	// timestamp too, because a write to the scale subresource sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -82,10 +82,10 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 		return all
 	}
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
-		return nil // Binding a Pod records no manager, so skip the guess below.
+		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// No timestamp has changed, which happens if two writes fall in the same second. Look for the owner of the
-	// changed fields instead: a manager that changes a field becomes its owner.
+	// No managedFields entry has a new timestamp. This happens if two writes fall in the same second. In that case,
+	// find the manager that owns the changed fields: a manager becomes the owner of each field that it changes.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil

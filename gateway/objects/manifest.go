@@ -41,8 +41,8 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields lists the server-written fields that are specific to one kind. A manifest leaves them out, like the
-	// fields in serverMade. The map's keys have the form "kind/API group".
+	// ownFields maps "kind/API group" to the fields that the control plane writes in objects of that kind. A manifest
+	// leaves these fields out, in addition to those in serverMade.
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
@@ -142,7 +142,7 @@ func cleanPod(obj *unstructured.Unstructured) {
 			}
 		}
 	}
-	delete(spec, "ephemeralContainers") // A new Pod cannot have them.
+	delete(spec, "ephemeralContainers") // A Pod cannot be created with ephemeral containers.
 }
 
 func dropToken(in map[string]any, list string) {

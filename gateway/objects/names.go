@@ -71,8 +71,8 @@ func Resources() map[string]schema.GroupResource {
 		if err != nil {
 			continue
 		}
-		// Events, and the resources that originated in the extensions group, exist in two API groups. Choose one
-		// deterministically.
+		// Some resources exist in two API groups: events, and the resources that began in the "extensions" group.
+		// Choose the group deterministically: avoid "extensions", and otherwise take the first in alphabetical order.
 		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
 			all[path] = r
 		}
@@ -86,8 +86,8 @@ func IsBuiltin(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
-// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is
-// disabled by default, so its name usually refers to a custom resource of the same name.
+// IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
+// resources by default, so a user who gives that name usually means a custom resource.
 func IsExperimental(path string) bool {
 	r, ok := Resources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

@@ -22,8 +22,8 @@ func holdsSecret(path string) bool {
 	return top == "data" || top == "stringData" || isAnnotation && holdsCopy(annotation)
 }
 
-// holdsCopy reports whether an annotation may hold a copy of its object. kubectl, kapp and Rancher write such
-// annotations.
+// holdsCopy reports whether an annotation with the given name may contain a copy of the annotated object, like
+// kubectl's last-applied-configuration. kapp and Rancher also write such annotations.
 func holdsCopy(annotation string) bool {
 	return strings.Contains(annotation, "applied") || strings.Contains(annotation, "original")
 }

@@ -52,8 +52,9 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 // WebSocket to this server with the credentials of the browser's user.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Skip the origin check for requests that kube-apiserver proxies, because kube-apiserver forwards its clients'
-		// Origin header. The exemption is safe, because a web page cannot forge the proxiedUser header.
+		// Skip the origin check for requests that come through kube-apiserver, because they carry the Origin header of
+		// kube-apiserver's own client. This is safe, because a web page cannot forge the X-Remote-User header that
+		// marks such requests.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -65,8 +66,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request came through a kube-apiserver that this member does not trust, at least not yet. The users of
-		// that kube-apiserver have no rights in the store.
+		// The request came through a kube-apiserver that this member does not trust, or whose authentication settings
+		// it has not loaded yet. The users of that kube-apiserver have no rights in the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -84,8 +85,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. It allows reads by the store's own users ([caller]). The
-// fallback authorizer decides on reads by anyone else. If fallback is nil, such reads are denied.
+// readOnly returns an authorizer that denies all writes, and allows all reads by the store's own users ([caller]).
+// Reads by other users are passed to the fallback authorizer, or denied if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -46,7 +46,7 @@ func newCollection(firstVersion uint64, load func(context.Context) ([]object, er
 }
 
 func versionOf(o metav1.Object) uint64 {
-	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // stampLocked has set a valid number
+	v, _ := strconv.ParseUint(o.GetResourceVersion(), 10, 64) // always a number; set by stampLocked
 	return v
 }
 

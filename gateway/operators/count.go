@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// After each count, the counter pauses for restFactor times the count's duration, but for at least minRest.
+	// After each count, the counter pauses for restFactor times as long as the count took. The pause is at least
+	// minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.

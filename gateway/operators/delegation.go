@@ -54,7 +54,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	headers := headerrequest.NewRequestHeaderAuthRequestController(authenticationConfigMap, authenticationNamespace, client,
 		"requestheader-username-headers", "requestheader-uid-headers", "requestheader-group-headers",
 		"requestheader-extra-headers-prefix", "requestheader-allowed-names")
-	// Load the authentication settings in the background, because kube-apiserver may itself be waiting for this member.
+	// Load the authentication settings from kube-apiserver in the background. Do not wait for them, because
+	// kube-apiserver may itself be waiting for this member.
 	go authorities.Run(ctx, 1)
 	go headers.Run(ctx, 1)
 	may, err := authorizerfactory.DelegatingAuthorizerConfig{

@@ -124,7 +124,7 @@ func (s *Server) build(cfg *Config) error {
 	server.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
 	server.ExternalAddress = "localhost:443" // k8s.io/apiserver requires a value, but it is not used.
 	server.LoopbackClientConfig = &restclient.Config{}
-	server.EnableProfiling, server.EnableMetrics = false, false // the member serves both elsewhere
+	server.EnableProfiling, server.EnableMetrics = false, false // The member has its own /debug/pprof and /metrics.
 	server.MaxRequestsInFlight, server.RequestTimeout = maxRequests, requestTimeout
 	names := openapi.NewDefinitionNamer(scheme)
 	server.OpenAPIConfig = genericapiserver.DefaultOpenAPIConfig(v1alpha1.GetOpenAPIDefinitions, names)
@@ -163,7 +163,8 @@ func (s *Server) build(cfg *Config) error {
 }
 
 func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) map[string]rest.Storage {
-	// Start the resource versions at the current time, so that they exceed those of any earlier process.
+	// Use the current time as the first resource version, so that all versions are greater than those issued before a
+	// restart.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{

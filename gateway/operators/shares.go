@@ -15,7 +15,8 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 }
 
 // Shares returns the largest namespaces and the busiest field managers, summed over the given resources. The numbers
-// date from the last time that the stored keys were counted.
+// come from the most recent count of the stored keys.
+//
 // REQUIRES: the caller is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
 	return s.counter.sum(resources)

@@ -134,8 +134,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: check AllowWatchBookmarks as well as SendInitialEvents. k8s.io/apiserver sets SendInitialEvents by
-		// default, but panics on a bookmark that the client has not allowed.
+		// NB: end the initial events with a bookmark only if the client allows bookmarks. k8s.io/apiserver sets
+		// SendInitialEvents by default, but panics if it gets a bookmark while AllowWatchBookmarks is false.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

@@ -36,9 +36,9 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource at a storage path, or allResources if the path is unknown. Permission checks
-// use this resource, not the resource that a request names. So a request cannot reveal other keys by giving a
-// misleading resource name.
+// resource returns the resource that is stored at path, or allResources if the path is unknown. Permissions are checked
+// for the resource that owns the path, whatever name the request used. So a misleading resource name cannot give access
+// to other keys.
 func (r *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -88,14 +88,14 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	return visible, err
 }
 
-// enclosingRefs returns the scopes that contain an object, such as its resource in all namespaces, and its resource in
-// its own namespace. A user who may read any of these scopes may see the object.
+// enclosingRefs returns the scopes that contain an object. For a Pod, these can be "all Pods" and "the Pods in its
+// namespace". A user who may read any of these scopes may see the object.
 func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest scope first. Once the authorization for that scope is cached, most objects need no further
-	// check.
+	// Put the widest scope first. The answer for each scope is cached, so one check of the widest scope covers most
+	// objects.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -112,8 +112,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	return all
 }
 
-// maxReviews limits the access reviews sent to kube-apiserver for one page of a list. The reviews run one by one, and
-// meanwhile the request occupies one of the few slots for reading the history.
+// maxReviews limits the number of SubjectAccessReviews that are sent to kube-apiserver for one page of a list. The
+// reviews are sent one at a time, while the request holds one of the few slots for reading the history.
 const maxReviews = 2000
 
 // A kubeUser represents a user of kube-apiserver for the duration of one request.
@@ -147,7 +147,8 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 	return false, nil
 }
 
-// attributes returns the attributes with which kube-apiserver is asked to authorize a read of the given scope.
+// attributes describes a read of the given scope (a resource, a namespace or an object) in the form that
+// kube-apiserver's authorizer expects.
 func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{
@@ -158,7 +159,7 @@ func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 		a.Verb, a.Name = "get", at.name
 	}
 	if at.path == namespacesPath {
-		a.Namespace = at.name // kube-apiserver treats a Namespace as being in its own namespace.
+		a.Namespace = at.name // kube-apiserver authorizes the Namespace "x" as an object in namespace x.
 	}
 	return a
 }

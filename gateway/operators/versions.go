@@ -42,8 +42,8 @@ const (
 	// scanBytes limits the bytes that are read for one page. The page ends early at this limit. Objects that the
 	// label selector rejects also count toward it.
 	scanBytes = 64 << 20
-	// fewVersions defines a small page. If a request asks for at most this many versions, the history is read in small
-	// batches.
+	// fewVersions is the largest page size for which the history is read in small batches (see
+	// member.VersionsRequest.Few).
 	fewVersions = 20
 )
 
@@ -300,7 +300,8 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	return p
 }
 
-// keys returns the key range of p, in the form of a Range request. Empty fields of p match everything.
+// keys returns the key range that p selects, as the key and range end of a Range request. Empty fields of p match
+// everything.
 func (p objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{p.path, p.namespace} {
@@ -353,8 +354,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If the history does not cover rest.Key (h.Partly), h.Since applies only to that key's resource. Do not
-			// report such a value for a query over all resources (an empty q.path).
+			// h.Partly means that the history does not cover this key's resource. In that case h.Since is valid only
+			// for that resource, so do not report it for a query over all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -382,7 +383,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	return &p.list, nil
 }
 
-// span returns the request for the keys that the query selects.
+// span returns a VersionsRequest that covers the keys that the query selects.
 func (p *page) span() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
 	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
@@ -421,8 +422,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. The bounds of the scan alone do not ensure this, because a
-// forged continue token can move the start of the scan.
+// wants reports whether the query selects an object. This check is needed even though the scan is limited to the
+// query's key range, because a forged continue token can move the start of the scan.
 func (q *query) wants(at *objectRef) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),

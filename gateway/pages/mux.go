@@ -59,6 +59,6 @@ func NewServer(handler http.Handler) *http.Server {
 		ReadHeaderTimeout: headerTimeout,
 		IdleTimeout:       idleTimeout,
 		MaxHeaderBytes:    maxHeaderBytes,
-		ErrorLog:          log.New(io.Discard, "", 0), // Otherwise net/http would log errors that clients cause.
+		ErrorLog:          log.New(io.Discard, "", 0), // Keep net/http from logging clients' errors.
 	}
 }

@@ -63,12 +63,12 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size at which Event stops preallocating room for the value, and lets append grow the
-// buffer instead. For values this large, append is faster than make, because make zeroes the memory first.
+// largeValue is the threshold at which Event no longer preallocates room for a value, and lets append grow the buffer
+// instead. The builtin make zeroes the memory first, which is slower than append for values this large.
 const largeValue = 16 << 10
 
-// Event encodes ev, omitting PrevKv and the outer tag and length. It also returns a copy of ev.Kv that shares no
-// memory with ev.
+// Event returns the encoding of ev, without PrevKv and without a leading tag and length. It also returns a copy of
+// ev.Kv that shares no memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
 	room := SizeNum(uint64(ev.Type)) + SizeField(size)

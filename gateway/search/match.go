@@ -29,7 +29,8 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required holds label keys and values from the selector. Every matching object contains these bytes.
+	// required holds the key and the value of each key=value term in the label selector. An object that lacks any of
+	// these strings cannot match, and need not be decoded.
 	required [][]byte
 	words    []word
 
@@ -87,8 +88,9 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains every search word that its key lacks
-// (m.missingWords). A Secret's value never matches a word. The value must come from objects.Decompress.
+// matches reports whether a value satisfies the label selector and contains all of m.missingWords, the search words
+// that were not found in the key. Words are never matched against a Secret's value. The value must come from
+// objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {

@@ -36,7 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits the number of resources, and the number of namespaces, for which a response lists a match count.
+	// maxShares limits the match counts in a response: it lists at most this many resources and this many namespaces.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -213,7 +213,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 
 // ValueSize returns the size of the cursor's value, or a few bytes more, without reading it.
 func ValueSize(c mvcc.Cursor) int64 {
-	const leastOverhead = 12 // minimum bytes for tags, lengths and revisions
+	const leastOverhead = 12 // the smallest size of a KeyValue's tags, lengths and revisions
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
@@ -261,7 +261,8 @@ func (t *tally) add(name []byte) {
 	t.counts[string(name)] = new(int64(1))
 }
 
-// largest returns the names with the most matches, or nil if there were too many names to count.
+// largest returns the maxShares resources or namespaces with the most matches. It returns nil if the tally has exceeded
+// maxTallyBytes.
 func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
 	if t.bytes > maxTallyBytes {
 		return nil

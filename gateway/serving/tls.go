@@ -86,9 +86,10 @@ type source struct {
 	run func(context.Context)
 	// pair holds the loaded certificate and key. It is nil for other kinds of files.
 	pair *dynamiccertificates.DynamicCertKeyPairContent
-	// loggedNotAfter identifies the last certificate that was logged as expired, to avoid logging it again.
+	// loggedNotAfter is the expiry of the last certificate chain that was logged as expired. It prevents logging the
+	// same certificate twice.
 	loggedNotAfter time.Time
-	// loggedNotBefore identifies the last certificate that was logged as not yet valid.
+	// loggedNotBefore is the start of validity of the last certificate chain that was logged as not yet valid.
 	loggedNotBefore time.Time
 	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
 	lastError string
@@ -281,8 +282,8 @@ func (t *TLS) ServerRequestingCert() *tls.Config {
 	return c
 }
 
-// Verify checks a request's client certificate as strictly as [TLS.Server] does in a handshake, and sets
-// r.TLS.VerifiedChains. If CAs are configured, a request without TLS fails.
+// Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It makes the same checks as a
+// handshake with the configuration from [TLS.Server]. If CAs are configured, a request without TLS fails.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil
@@ -335,7 +336,7 @@ func (t *TLS) ClientConfig() *tls.Config {
 	return c
 }
 
-// admit checks a verified chain, leaf first, against the allowed names and the revocation lists.
+// admit checks a verified certificate chain (leaf first) against AllowedNames, AllowedHosts and the revocation lists.
 func (t *TLS) admit(shown []*x509.Certificate) error {
 	if len(shown) == 0 {
 		return errors.New("the other side presented no certificate")
@@ -353,7 +354,7 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	return t.revoked.check(shown)
 }
 
-// admitFrom is like admit, and also checks the client's address if that is configured.
+// admitFrom is like TLS.admit. If TLSConfig.CheckAddress is set, it also checks the client's address.
 func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
 	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
 		return err
@@ -368,7 +369,7 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
 		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
 	}
-	ip, _, _ := strings.Cut(host, "%") // A certificate names no IPv6 zone.
+	ip, _, _ := strings.Cut(host, "%") // Strip the IPv6 zone, which certificates do not contain.
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
