@@ -11,8 +11,8 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Do not replace a negative revision with 0. Both normally mean the current revision. But inside a transaction, a
-	// range with a negative revision fails as compacted if the store has been compacted.
+	// Pass a negative revision on unchanged. Like 0, it normally means the current revision, but the two differ inside
+	// a transaction. There, a negative revision gives a "compacted" error if the store has ever been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -48,8 +48,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // translating one takes a single allocation.
 type translatedTxn struct {
 	txn evaluate.Txn
-	// serializable is set if all ranges are serializable. Unlike in etcd, a transaction with only
-	// comparisons is linearizable.
+	// serializable is set if all ranges in the transaction are serializable. A transaction that has only comparisons is
+	// linearizable here, although etcd treats it as serializable.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -145,7 +145,8 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 // toCompare translates a comparison. If alwaysTrue is set, the comparison needs no evaluation.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
-	// As in etcd, an operand counts as 0 or empty if it is missing or does not match the target.
+	// As in etcd, the operand in c.TargetUnion counts as 0 or empty if it is missing, or if its type does not match
+	// c.Target.
 	switch c.Target {
 	case pb.Compare_VERSION:
 		u, _ := c.TargetUnion.(*pb.Compare_Version)
@@ -195,8 +196,8 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	case pb.Compare_NOT_EQUAL:
 		cmp.Result = evaluate.CompareNotEqual
 	default:
-		// As in etcd, a comparison with an unknown Result is true, except that a value comparison on a missing key is
-		// false.
+		// As in etcd, a comparison with an unknown Result is true. The exception is a comparison of the value, which is
+		// true only if the key exists.
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}

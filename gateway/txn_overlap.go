@@ -8,13 +8,16 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction must not change a key twice. It is refused if one execution could run both a put and another
-// put or delete of the same key, at any depth of nesting. The two branches of a nested transaction do not
-// conflict, because only one of them runs. Deletes may overlap, because the second delete finds nothing.
+// A transaction must not change a key twice. So a put conflicts with any other put or delete of the same key, at any
+// depth of nesting. The two branches of a nested transaction do not conflict, because only one of them runs. Deletes
+// may overlap, because the second delete finds nothing.
 //
-// etcd's check has two gaps that this check closes. First, etcd accepts a put in one nested transaction
-// followed by a delete in the next, although it refuses the reverse order. Second, etcd mistakes the open range
-// end "\x00" for a key. In both cases etcd fails when it applies the transaction, and again at every restart.
+// This check is stricter than etcd's, which misses two cases:
+//   - A nested transaction puts a key, and the next nested transaction deletes it. etcd refuses only the reverse
+//     order.
+//   - A delete has the range end "\x00", which means no upper bound. etcd mistakes it for a key.
+//
+// In both cases etcd fails when it applies the transaction, and again at every restart.
 
 // A span is the key range of a delete.
 type span struct {
@@ -166,14 +169,14 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
 // it sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// The changes within one nested transaction are not compared with each other here, because they have the same owner
-	// (top-level operation). They cannot conflict: changesOf has already checked each branch, and only one branch runs.
+	// The code below compares only changes from different top-level operations. Two changes within one nested
+	// transaction cannot conflict: changesOf has already checked each branch, and only one branch runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep the keys in order, and track two of the deletes seen so far:
-	//   - farthest is the delete whose range ends last.
-	//   - runnerUp is the delete whose range ends last, not counting the deletes of farthest.owner.
+	// Visit the puts in key order. Of the deletes that start at or before the current key, track two:
+	//   - farthest: the delete whose range ends last.
+	//   - runnerUp: the delete whose range ends last, among those that have a different owner than farthest.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

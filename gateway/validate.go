@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// maxTxnDepth limits the nesting of transactions. It mainly matters if MaxTxnOps is above its default of 128,
-	// because each level of nesting also counts against MaxTxnOps.
+	// maxTxnDepth limits the nesting of transactions. Each level of nesting also counts against MaxTxnOps, which is 128
+	// by default. So maxTxnDepth mainly matters if MaxTxnOps has been raised.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
@@ -87,7 +87,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 }
 
 // checkTxnOps checks each operation of r in isolation. r may have up to maxOps comparisons, and up to maxOps operations
-// in each branch. opsLeft is a budget that all levels of nesting share.
+// in each branch. *opsLeft is how many more comparisons and operations the outermost transaction may contain, including
+// nested ones.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -177,8 +178,8 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkSize computes the exact encoded size of r, and checks it against limit. It is used for rare requests
-// and for requests near the limit.
+// checkSize refuses r if its log entry would be larger than limit. It computes the exact encoded size, so frequent
+// kinds of requests try a cheaper estimate first.
 func checkSize(r proto.Message, limit int) error {
 	if proto.Size(r)+logOverhead > limit {
 		return rpctypes.ErrGRPCRequestTooLarge

@@ -49,8 +49,8 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse is a semaphore of size one. A stream must hold it to assemble a large response in memory without
-	// measuring the response first (see watch_large.go).
+	// largeResponse is a semaphore of size one. Only the stream that holds it may assemble a large response of unknown
+	// size in memory. Other streams must measure their responses first (see watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a semaphore that limits the memory of large responses. Before a stream assembles such a
 	// response in memory, it measures the response and acquires that many bytes.
@@ -73,8 +73,8 @@ func (s *watchServer) init() {
 	}
 }
 
-// wakeOnStop wakes every stream when the server or the hub stops. This saves each stream from selecting on the two stop
-// channels.
+// wakeOnStop wakes every stream when the server or the hub stops, so that a waiting stream need not select on their
+// stop channels.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:

@@ -16,16 +16,16 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events. If a client accepts fragments, the server sends the events as it
-// reads them from the store. For other clients, etcd's protocol requires one response with all events:
+// One revision may have any number of events. If a client accepts fragments, the server sends the events as it reads
+// them from the store. For other clients, etcd's protocol requires one response with all events:
 //
-//  1. Normally the server reads the events once, and assembles the response in memory. It does so for only
-//     one response at a time.
-//  2. If a second response is due meanwhile, it does not wait for the first. Instead, the server reads the
-//     second response's events twice: once to measure the response, and once to send it in parts.
-//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. The server measures the response,
-//     and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits the total
-//     size of such responses.
+//  1. Normally the server reads the events once, and assembles the response in memory. Only one stream at a
+//     time may do this.
+//  2. Meanwhile, other streams do not wait. They read their events twice: once to measure the response, and
+//     once to send it in parts.
+//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. Such a stream measures its
+//     response, and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits
+//     the total size of these responses.
 //  4. If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The
 //     client then lists the keys again. With etcd, the client would ask for the same events forever.
 //
@@ -163,7 +163,8 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		if out == nil { // Start the response late: a compaction may make the read fail.
+		// Start the response only when its first part is ready, because a compaction may make the read fail before then.
+		if out == nil {
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
 			}
@@ -270,7 +271,7 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add calls encode to append n bytes to the response.
+// add appends n bytes to the response. It passes encode a buffer with room for them, and encode appends the bytes.
 func (m *wholeResponse) add(n int, encode func([]byte) []byte) {
 	m.size += n
 	last := len(m.parts) - 1

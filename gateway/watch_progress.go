@@ -10,13 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// kube-apiserver answers a consistent GET or LIST from its cache. It reads the resource's root key, such as
-// /registry/pods, only for the revision in the header, and then waits until its watch of /registry/pods/ has reached
-// that revision. kube-apiserver requests a progress notification every 100 ms, so with etcd the GET or LIST waits for
-// up to that long. In this server, the read itself makes the watch report its progress:
+// kube-apiserver answers a consistent GET or LIST from its cache. To learn the current revision, it first reads the
+// resource's root key, such as /registry/pods. It then waits until its watch of /registry/pods/ has reached that
+// revision. With etcd this takes up to 100 ms, the interval at which kube-apiserver requests progress notifications. In
+// this server, the read of the root key triggers a notification:
 //
-//  1. Range passes the root key and the revision to ProgressWanted, on this member and on all others,
-//     because etcd's client spreads its calls over all endpoints.
+//  1. Range passes the root key and the revision to ProgressWanted on every member. The watch may be on any
+//     of them, because etcd's client spreads its calls over all endpoints.
 //  2. ProgressWanted records the revision in the resource's watches, and wakes their streams.
 //  3. A stream sends a progress notification once the watch has received all events up to the revision. It
 //     skips the notification if the last event already had that revision or a later one.
@@ -126,15 +126,15 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// A busy stream runs the scan below only about once in n iterations of serve's loop, where n is the number of
-	// watches that the scan visits. This keeps the average cost of an iteration constant.
+	// The loop below visits all n watches in ws.progressWatches. A busy stream therefore runs it only about once in n
+	// calls, so that the average cost of a call does not grow with n.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
-	ws.progressWanted.Store(false) // NB: reset it before the loop, or a concurrent ProgressWanted could be lost.
+	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
 	for w := range ws.progressWatches {
-		// Call pushProgressOf twice, because each call sends at most one notification. Two may be due: one for an
-		// earlier read (awaitedRev), and one for the newest read (wantedRev).
+		// Up to two notifications may be due: one for an earlier read (awaitedRev), and one for the newest read
+		// (wantedRev). Each call of pushProgressOf sends at most one.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

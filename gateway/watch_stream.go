@@ -24,8 +24,8 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's stream, and arrivals signals when a request arrives on it. Both are nil if the transport
-	// has no such signal. ws.underlying is also reset to nil when the client half-closes the stream.
+	// arrivals signals when a request arrives on the call's stream, ws.underlying. Both fields are nil if the transport
+	// does not implement AsyncReceiver. ws.underlying also becomes nil when the client half-closes the stream.
 	underlying *serverStream
 	arrivals   transport.AsyncReceiver
 	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate
@@ -193,8 +193,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is the number of deliveries between two checks of the ticker.
 const deliveriesPerTick = 16
 
-// handlePending sends the periodic progress notifications if they are due. If [watchStream.wake] has been called, it
-// also handles the client's new requests and checks whether the RPC has ended.
+// handlePending sends the periodic progress notifications if they are due. If ws.woken is set, it also handles the
+// client's new requests, and returns an error if the RPC has ended or the server is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -208,7 +208,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	if !ws.woken.Load() {
 		return nil
 	}
-	ws.woken.Store(false) // NB: reset the flag before the loop, so that a later request can set it again.
+	ws.woken.Store(false) // NB: clear ws.woken before the loop, so that a request that arrives during the loop is not missed.
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
 			ws.wake() // Handle the remaining requests after the next delivery.
@@ -387,9 +387,9 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes limits the size of a response with several revisions, so that the response stays below the 4 MiB that
-// gRPC's clients accept by default. watchcache.Config.ChunkBytes does not ensure this, because the hub only estimates
-// the sizes of previous values.
+// maxMergedBytes limits the size of a response with several revisions. It keeps the response below 4 MiB, the default
+// limit of gRPC's clients. The hub's own limit (watchcache.Config.ChunkBytes) is not enough, because the hub only
+// estimates the sizes of previous values.
 const maxMergedBytes = 3 << 20
 
 // sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.

@@ -15,16 +15,16 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes, because the uploads
-	// that wait for their turn need memory too: each may already have sent streamWindow bytes.
+	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes to leave room for
+	// the waiting uploads, each of which may already have sent streamWindow bytes.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how long an upload may take to send a frame's worth of data, in ticks of the server's coarse
-	// clock (Server.ticks). A slower upload loses its turn, which is its permission to send the rest of its request
-	// (see [uploads]). One tick would be too short, because the next tick may come right after the turn begins.
+	// uploadStallTicks is the number of ticks (see Server.ticks) within which a client must send the next 16 KiB of a
+	// large request. A slower request loses its upload turn (see [uploads]). One tick would be too short, because the
+	// next tick may come right after the turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -42,9 +42,9 @@ const (
 	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on the bytes charged to a [budget]. At this limit, the server replaces large
-	// answers with errUnread. maxUnreadBytes is only a soft limit, because some answers are queued even when the budget
-	// is full (see keptAnswers).
+	// maxOverdrawn is the hard limit of a [budget]. A budget can exceed its normal limit, maxUnreadBytes, because some
+	// answers are queued even when it is full (see keptAnswers). At the hard limit, the server replaces large answers
+	// with errUnread.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

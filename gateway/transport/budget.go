@@ -26,11 +26,12 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With separate
-// budgets, a slow client delays fewer of the other clients' calls.
+// These are the kinds of answers. Each kind has its own budget, because clients behind a proxy share one connection. A
+// slow client that fills one budget then does not block the other kinds of answers.
 const (
-	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to run again. If this
-	// budget is full, such answers are still queued, but new calls must wait.
+	// keptAnswers is the budget for answers that cannot be dropped and produced again later: short answers, and the
+	// answers of calls that are unsafe to repeat. These answers are queued even if the budget is full, but new calls
+	// must then wait.
 	keptAnswers = iota
 	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. Only
 	// connection-level flow control can delay these answers.
@@ -41,8 +42,8 @@ const (
 	answerKinds
 )
 
-// errUnread replaces a large answer once its budget has reached maxOverdrawn. The error's code must not suggest that
-// the call was refused. Otherwise clients would retry a write that has already taken effect.
+// errUnread is sent instead of a large answer when the answer's budget has reached maxOverdrawn. Its code must not
+// suggest that the call was refused, or clients would retry a write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
@@ -66,8 +67,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 // answer is sent, because one unsent byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked counts the call's answer against budget b; charge comes from chargeOf. If the call has reserved bytes in
-// b, the charge replaces that reservation.
+// chargeLocked counts the call's answer against budget b. If the call has already reserved room in b, the new charge
+// replaces the reservation. The caller computes the charge with chargeOf.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge
@@ -90,7 +91,8 @@ func (c *conn) dischargeLocked(s *Call) {
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// A waiting request holds memory, so it counts against the same limit as the connection's incomplete messages.
+	// The request stays in memory while the call waits. Count it against maxIncompleteBytes, like an incomplete
+	// message.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)

@@ -56,8 +56,8 @@ type Call struct {
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
-	// uploadBytes is the announced length of a large request, which must wait for its turn to be received. See
-	// [uploads].
+	// uploadBytes is the length that a large request has announced in its message prefix. It counts against
+	// maxUploadBytes while the call has an upload turn (see [uploads]).
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
@@ -75,8 +75,8 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget is the connection's [budget] that the call's answer counts against, or in which the call waits for room.
-	// It is nil if neither applies.
+	// budget is the [budget] that the call's answer counts against. While the call waits for room, it is the budget
+	// that the call waits for. Otherwise it is nil.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
@@ -92,7 +92,8 @@ type Call struct {
 	movedAt uint32
 	// heldBytes is the memory reserved for the request while it is incomplete or waits for a budget.
 	heldBytes int32
-	// neededWindow is the amount of receive window that the request needs but has not been granted yet.
+	// neededWindow is how many more bytes of flow-control window the server must grant, so that the client can send the
+	// whole request.
 	neededWindow int
 	// uploadElem is the call's element in uploads.waiting, the queue for upload turns. It is nil if the call is not in
 	// that queue.
@@ -221,7 +222,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		data = nil
 		if s.endLocked(nil); !s.over {
 			s.chargeLocked(b, chargeOf(size))
-			c.resumeLocked(b) // The answer may be smaller than its reservation, which frees room.
+			c.resumeLocked(b) // The answer may need less room than was reserved for it, so waiting calls may fit now.
 		}
 	}
 	c.mu.Unlock()
@@ -342,7 +343,7 @@ func (s *Call) finishLocked() {
 	c.removeLocked(s)
 }
 
-// refuseLocked answers a call that has no method to run.
+// refuseLocked answers a refused call with its gRPC or HTTP error, without running a handler.
 func (s *Call) refuseLocked() {
 	if s.request.httpStatus == 0 {
 		s.endLocked(s.refusal)

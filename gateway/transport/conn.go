@@ -51,8 +51,8 @@ type conn struct {
 	owedWindow int
 	// idleFrames counts the consecutive frames that made no progress.
 	idleFrames int
-	// freeResets is the number of RST_STREAM frames that the client may still send without penalty. Further resets are
-	// counted in idleFrames. Each stream that the client opens adds one to freeResets.
+	// freeResets is how many more RST_STREAM frames the client may send before they count toward maxIdleFrames. Each
+	// stream that the client opens allows one more.
 	freeResets int
 	// idleSince is the server tick at which the first frame counted in idleFrames arrived.
 	idleSince uint32
@@ -75,8 +75,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory held by incomplete messages, and by requests that wait until a [budget] has room for
-	// their responses.
+	// unfinished is the memory, in bytes, held by incomplete messages and by the requests of calls that wait for room
+	// in a [budget].
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
@@ -85,8 +85,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
-	// lastAnswers is the [Answers] batch that most recently added an answer for this connection. Answers.Add checks it
-	// to avoid adding the connection to the same batch repeatedly. Answers.Send clears it.
+	// lastAnswers is the [Answers] that most recently answered a call of this connection. It keeps Answers.Add from
+	// listing the connection once for every answer. Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender
@@ -225,7 +225,7 @@ func (c *conn) removeLocked(s *Call) {
 }
 
 // releaseLocked stops counting the call's request against the connection's limits. It subtracts the request's bytes
-// from c.unfinished, and gives up the call's upload turn or its place in the queue for one (see [uploads]).
+// from c.unfinished. If the call has an upload turn or is waiting for one, it gives that up (see [uploads]).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

@@ -53,8 +53,8 @@ func (x *callContext) Err() error {
 	return x.err
 }
 
-// Value implements context.Context. It returns the call's transport stream when gRPC asks for it. gRPC does not
-// export the context key for that stream, so findStreamKey discovers the key.
+// Value implements context.Context. It returns the call's transportStream when grpc-go looks it up. grpc-go does not
+// export the key that it uses, so the server finds that key with findStreamKey.
 func (x *callContext) Value(key any) any {
 	if key == x.call.conn.server.streamKey {
 		return grpc.ServerTransportStream(transportStream{x.call})
@@ -107,7 +107,8 @@ func (x *callContext) end(err error) {
 	}
 }
 
-// keyProbe captures the private key under which gRPC looks up the transport stream in a context.
+// keyProbe is a context that records the key passed to Value. findStreamKey uses it to learn grpc-go's private key for
+// the transport stream.
 type keyProbe struct {
 	context.Context //nolint:containedctx // keyProbe is itself a context.
 	key             any

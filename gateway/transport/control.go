@@ -122,7 +122,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The client reset an unopened stream. Allow that once per stream.
+	if stream > c.lastID { // The client reset a stream that it never opened. Count only repeated resets toward maxIdleFrames.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -132,7 +132,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // The client may reset one stream per call without penalty.
+	if c.freeResets > 0 { // A reset of a call normally does not count toward maxIdleFrames; see freeResets.
 		c.freeResets--
 		return nil
 	}

@@ -6,8 +6,8 @@ import "time"
 const maxCorkDelay = 5 * time.Millisecond
 
 // Corker is implemented by a Server's streams. It saves socket writes when one event causes messages on many streams of
-// a connection. Each of these streams is corked first, which announces that it is about to send. The connection then
-// holds the messages back, and sends them in one write when the last stream is uncorked.
+// a connection. The caller first calls Cork on each of these streams, to announce that the stream is about to send. The
+// connection then holds their messages back, and sends them in one write after the last stream's Uncork.
 type Corker interface {
 	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. While no stream is
 	// corked, SendMsg writes at once.

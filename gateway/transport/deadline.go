@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. A call may also have a separate time limit, set by OnEnd. If the
-// time limit has passed but the deadline has not, the call continues, and its OnEnd callback receives ErrTimeLimit.
+// expire ends the calls whose deadline has passed. It also checks the time limits that were set with OnEnd. A call that
+// has passed only its time limit keeps running, and its OnEnd callback receives ErrTimeLimit.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -80,11 +80,13 @@
 //
 // # Waits
 //
-// The list below names each wait, the event that ends it, and the tests that cover it. A call waits only if something
-// blocks it (TestNoCallWaitsForNothing). Any wait of an unanswered call also ends when the call is reset, its deadline
-// passes, or the connection ends. Two timeouts limit the time without progress (stall.go). The long timeout is
-// Config.WriteTimeout. The short timeout is a twelfth of the long one. A tick is a step of the server's coarse clock,
-// and lasts at most a second. The reader and the writer are the goroutines that read and write the connection.
+// The list below names each wait, the event that ends it, and the tests that cover it. A call never keeps waiting once
+// the cause is gone (TestNoCallWaitsForNothing). An unanswered call also stops waiting when it is reset, its deadline
+// passes, or the connection ends.
+//
+// Two timeouts limit the time without progress (stall.go). The long timeout is Config.WriteTimeout, and the short
+// timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
+// and the writer are the goroutines that read and write the connection.
 //
 //  1. A new call waits while the budget for answers that cannot be dropped (keptAnswers) is full.
 //     dischargeLocked starts the call. If the client never reads, see 3. TestPostponedCallsResume.

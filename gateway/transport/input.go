@@ -63,8 +63,8 @@ func (in *input) unparsed() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives. It invalidates all slices of earlier input. The caller must first start every
-// RPC whose request is complete. Otherwise those RPCs would be delayed until more input arrives.
+// next blocks until more input arrives. It invalidates all slices of earlier input. Because it may block, the caller
+// must first start every call whose request is complete.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

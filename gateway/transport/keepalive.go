@@ -11,9 +11,9 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// maxAckDelay is how long a ping ack may be delayed so that it can share a write with other data. Clients
-// ping after nearly every response, to size their windows. A separate write for each ack would cost as much
-// as a call.
+// maxAckDelay is how long a ping ack may be delayed so that it can share a write with other data. Clients ping after
+// nearly every response, to size their flow-control windows. Writing each ack separately would cost about as much as
+// serving a call.
 const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -25,8 +25,9 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping and reports whether the ping is allowed. A ping that arrives too early counts as a strike (see
-// maxStrikes). But if the server has sent anything on any call since the previous ping, the strikes are reset instead.
+// allow records a ping and reports whether it is allowed. A ping that comes less than minInterval after the previous
+// one counts toward maxStrikes. If the server has sent data for any call between the two pings, the count is reset
+// instead.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -66,13 +67,13 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of a probe, the ping that a grpc-go client uses to size its flow-control windows. The
-// client sends a probe whenever it receives data and has no probe outstanding. It widens its windows if it receives 42
-// KiB before the probe's ack.
+// windowProbe is the payload of the ping that a grpc-go client sends to size its flow-control windows. The client sends
+// such a probe whenever it receives data, unless its last probe is still unanswered. It widens its windows if it
+// receives 42 KiB of data between the probe and the ack.
 //
-// If the server acked each probe at once, every small response would trigger a new probe. That would double the
-// wake-ups on both sides. So the server delays the ack until it has sent probeBytes since the previous probe's ack, or
-// until the next [conn.tick].
+// If the server acked each probe at once, every small response would trigger a new probe, which would double the
+// wake-ups on both sides. So the server delays the ack until it has sent probeBytes since it acked the previous probe,
+// or until the next [conn.tick].
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -103,7 +104,7 @@ func (c *conn) flushBatch() {
 	}
 	c.mu.Unlock()
 	if !wait {
-		c.flushAsync() // Do not block this reader: the client may keep sending without reading.
+		c.flushAsync() // Do not block the reading goroutine: the client may keep sending without reading.
 	}
 }
 
@@ -112,8 +113,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has stopped reading. Such a client either blocks a write, or leaves data in
-	// the socket's send queue while the server waits to send more or to finish closing.
+	// Close the connection if the client has stopped reading. There are two signs of this. Either a write is blocked,
+	// or the socket's send queue does not drain while the server has more to send or is closing the connection.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

@@ -12,15 +12,15 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage is a message that is sent while it is being produced. Its methods must not be called concurrently, except
-// for Wait.
+// LongMessage is a message that is sent in parts while it is being produced. Its methods must not be called
+// concurrently, except for Wait.
 //
-// The response that a unary handler returns after SendLong is ignored. If the handler returns an error, the call ends
-// after the parts already sent. The client may automatically retry a call that fails with Unavailable, so a handler may
-// return that code only if it has changed nothing.
+// Once a unary handler has called SendLong, the response that it returns is ignored. If it returns an error, the stream
+// is reset and the message stays incomplete. The handler must not return Unavailable if it has changed anything,
+// because the client may then retry the call automatically.
 //
-// A stream may send any of its messages as a LongMessage. The stream is reset if its handler returns in the middle of a
-// message.
+// A streaming handler may send any of its messages as a LongMessage. If it returns in the middle of a message, the
+// stream is reset.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -78,7 +78,7 @@ func (s *Call) sendPart(part mem.Buffer) error {
 		part.Free()
 		return s.endedErr()
 	}
-	if part.Len() == 0 { // Do not queue an empty part: it would wait for a frame of its own.
+	if part.Len() == 0 { // Do not queue an empty part: no DATA frame would be sent to remove it from the queue.
 		c.mu.Unlock()
 		part.Free()
 		return nil

@@ -2,8 +2,8 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// A connection collects its output, such as the answers to a batch of calls, and sends it in one write. Small pieces
-// are copied into a buffer. Large pieces are only referenced.
+// A connection collects its output, such as the answers to a batch of calls, and sends it in one write. Small pieces of
+// data are copied into one buffer. Large pieces are written from their own memory, without a copy.
 
 const (
 	// copiedBytes is the size of the largest piece that is copied into the output buffer.
@@ -39,7 +39,7 @@ func freeAll(ps []piece) {
 // reference is a [piece] of a message that is written from its own memory, without being copied into output.b.
 type reference struct {
 	piece
-	// at is the piece's position in output.b.
+	// at is the offset in output.b at which the piece is inserted when the output is written.
 	at int
 }
 
@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the output and takes ownership of p.buffer. An empty piece sends nothing, but keeps its buffer
-// alive until the output is written.
+// add appends p to the output and takes ownership of p.buffer. If p has no data, nothing is sent, but p.buffer is still
+// freed only after the output is written.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

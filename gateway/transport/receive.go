@@ -35,7 +35,7 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // All streams opened before the closingPing ack are now registered.
+		if c.heardClosing { // The client has acked closingPing, and all streams that it opened before are now registered.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -378,7 +378,8 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	s.sendWindow += c.initialWindow // Read initialWindow only now: a SETTINGS frame may have changed it.
+	// Add initialWindow only now, because a SETTINGS frame may have changed it since the stream was opened.
+	s.sendWindow += c.initialWindow
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
@@ -408,8 +409,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call may start now. If not, it refuses or postpones the call. A call that is
-// already ending is left alone.
+// beginLocked marks a call as running and returns true if the call can start now. Otherwise it returns false, and
+// refuses or postpones the call, unless the call is already ending.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

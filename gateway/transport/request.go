@@ -17,7 +17,7 @@ import (
 // baseContentType is gRPC's content type. A subtype may follow after "+" or ";".
 const baseContentType = "application/grpc"
 
-// request is a parsed header list. It is immutable, and is shared by calls that have the same header fields.
+// request is the parsed header list of a call. It is immutable, so calls with the same header fields share one request.
 type request struct {
 	fields []*field
 	method *method

@@ -11,8 +11,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits how many consecutive writes the connection's reader or a handler performs on its own goroutine.
-	// After that many, a new goroutine takes over the writing.
+	// maxRounds limits how many writes in a row a goroutine makes if it has other work, as the connection's reader and
+	// the handlers do. A new goroutine writes any remaining output.
 	maxRounds = 4
 )
 
@@ -85,9 +85,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that wait for their
-// turn in c.line. While c.line is not empty, this is allowed only until the output reaches half of maxOutput. The other
-// half is left for the waiting calls, so that new calls cannot starve them.
+// maySkipLineLocked reports whether a call may add to the pending output now, without waiting for its turn in c.line.
+// If other calls are waiting in c.line, half of maxOutput is reserved for them, so that new calls cannot starve them.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -214,9 +213,9 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing. It does not block if it can use the
-// socket directly. If a layer such as TLS wraps the socket, flush may block on a small write, but hands a large one to
-// a new goroutine.
+// flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. If a
+// layer such as TLS wraps the socket, flush makes a small write itself and may block. It leaves a large write to a new
+// goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.

@@ -22,17 +22,18 @@ import (
 
 // Config configures a Server. Zero values select the defaults.
 type Config struct {
-	// Credentials perform the handshake; nil means no handshake. If the resulting connection implements syscall.Conn,
-	// the server reads only the HTTP/2 preface through it. After that, the server uses the socket directly.
+	// Credentials perform the handshake; nil means no handshake. If the handshake returns a net.Conn that implements
+	// syscall.Conn, the server uses that net.Conn only to read the HTTP/2 preface. It then reads and writes the
+	// underlying socket directly.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing is an optional decoder that does not copy: the decoded request may point into the message's bytes, which
-	// are never overwritten. If Sharing returns false, it must leave request empty, and Codec decodes the message
-	// instead.
+	// Sharing is an optional zero-copy decoder. The decoded request may point into the message, whose bytes are never
+	// overwritten. If Sharing cannot decode a message, it must leave the request empty and return false. The server
+	// then uses Codec.
 	Sharing func(message []byte, request any) bool
 	// Short is an optional encoder for answers of at most MaxShort bytes. It appends the encoded answer to b. If it
 	// returns false, the server uses Codec instead. Short runs with the connection locked.
@@ -108,7 +109,7 @@ type Server struct {
 	methods  map[string]*method
 	// batchHandler is the handler registered with HandleBatch.
 	batchHandler func([]*Call)
-	// streamKey is the context key under which gRPC looks up the transport's stream.
+	// streamKey is the private context key that grpc-go uses to find a call's grpc.ServerTransportStream.
 	streamKey any
 	// work passes calls to idle workers.
 	work chan *Call
@@ -343,8 +344,8 @@ func (s *Server) assign(call *Call) {
 	}
 }
 
-// maxCallsPerWorker is the number of calls after which a worker goroutine is replaced. This frees the worker's grown
-// stack.
+// maxCallsPerWorker is the number of calls after which a worker goroutine is replaced, to free its stack, which may
+// have grown large.
 const maxCallsPerWorker = 1 << 16
 
 func (s *Server) serveWork() {

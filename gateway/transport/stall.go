@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor shortens the write timeout when memory is scarce. A stalled call is then reset after
-// Config.WriteTimeout / shortTimeoutDivisor or after uploadStallTicks ticks, whichever is longer.
+// shortTimeoutDivisor gives the timeout for stalled calls when the connection is short of memory. That timeout is
+// Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -11,7 +11,7 @@ const shortTimeoutDivisor = 12
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
-	streamed := 0 // bytes queued on unread streams
+	streamed := 0 // bytes queued for stalled calls that have no budget
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.unbudgetedBytesLocked()
@@ -43,9 +43,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge, or 0 if the call has a [budget]. Streaming
-// calls and LongMessages have no budget. Instead, resetStalledLocked compares the sum of their unread bytes with
-// maxUnreadBytes.
+// unbudgetedBytesLocked returns how many bytes the call has queued, capped at maxCharge. It returns 0 if a [budget]
+// already counts these bytes. No budget counts streaming calls or LongMessages, so resetStalledLocked uses this method
+// to limit their memory.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -56,7 +56,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.lineElem != nil { // The call awaits its turn to send, so use the connection's progress.
+	if s.lineElem != nil { // The call is waiting behind other calls, so measure the progress of the whole connection.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {

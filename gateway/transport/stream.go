@@ -270,15 +270,15 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Write now, because waiting for more output would gain little.
+		c.flush() // Write at once. Either the output is already large, or no corked stream is about to add to it.
 	case !held:
 		c.flushSoon()
 	}
 	return nil
 }
 
-// Readier is implemented by a Server's streams. It lets a handler find out that a send will not block, so that
-// the handler need not start a timer for that send.
+// Readier is implemented by a Server's streams. It tells a handler whether the next send would block. A handler that
+// sets a timeout on its sends can skip the timer if the send would not.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -98,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Ask for a window one byte larger than the message, so that an illegal second message can arrive and be detected.
-	// Otherwise flow control would block that message forever.
+	// Make the window one byte larger than the message needs. If the client wrongly sends a second message, its first
+	// byte can then arrive, and the call fails. Otherwise flow control would block that message forever.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -122,8 +122,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// To get a wider flow-control window, the call needs an upload turn (see uploads). If no turn is free, the call
-	// joins the queue, but only after it has used half of its current window.
+	// The server widens a call's flow-control window only while the call has an upload turn (see uploads). If no turn
+	// is free, the call queues for one, but not until the client has used half of the current window.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)

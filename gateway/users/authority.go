@@ -146,7 +146,9 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			err = auth.ErrAuthOldRevision // As in etcd, a token from another cluster permits writes but not reads.
+			// The token's revision is ahead of the users and roles, as it may be if another cluster issued the token.
+			// As in etcd, such a token permits writes but not reads.
+			err = auth.ErrAuthOldRevision
 		}
 		return err
 	}, fn)

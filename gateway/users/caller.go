@@ -17,8 +17,8 @@ import (
 // JSONHeader is the metadata key that marks a call that arrived as JSON.
 const JSONHeader = "grpcgateway-accept"
 
-// errWouldBlock means that a check would have to block. It is returned by TryIdentify, and by later checks of a
-// Caller that TryIdentify has created.
+// errWouldBlock means that a check would have to block. TryIdentify may return it, and so may the checks on a Caller
+// from TryIdentify.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.
@@ -79,10 +79,10 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck repeats a permission check if the users have changed on this member since the caller was identified.
+// Recheck repeats a permission check if this member's users or roles have changed since the caller was identified.
 //
-// A request that waits after its first check must call Recheck before it sends data. That data may be newer than
-// c.State, the state that the request was checked against.
+// If a request waits after its first check, it must call Recheck before it sends data. Otherwise it could send data
+// that was written after the permission was revoked.
 //
 // Recheck does not verify the caller's token again, so a long request may outlive its token.
 func (c Caller) Recheck(may Rule) error {

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// A LogIn exchanges a password for a token. It calls Authenticate within the limits of gateway/admission.
+// A LogIn exchanges a password for a token. It calls Authenticate once gateway/admission has admitted the request.
 type LogIn func(ctx context.Context, name, password string) (token string, err error)
 
 // IdentifyHTTP returns the caller of an HTTP request. A token or password in the Authorization header takes
@@ -46,7 +46,7 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.
 	}
 	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
-		err = auth.ErrAuthOldRevision // An outdated token has no permissions, so fail rather than show empty lists.
+		err = auth.ErrAuthOldRevision // An outdated token has no permissions. Return an error, or the user would just see empty lists.
 	}
 	return by, err
 }
@@ -59,7 +59,8 @@ func (c Caller) IsKnown(r *http.Request) bool {
 // MaySeeValues reports whether the response to r may contain stored values. This requires a known caller (see IsKnown)
 // or a connection from this machine.
 func (c Caller) MaySeeValues(r *http.Request) bool {
-	// Checking the Host header prevents DNS rebinding, where a foreign web page points its own name at this machine.
+	// Check the Host header to prevent DNS rebinding. In that attack, a web page makes its own domain name resolve to
+	// this machine, so that a local browser sends the page's requests here.
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
 

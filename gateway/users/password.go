@@ -85,9 +85,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Pause for as long as the comparison took. The call keeps its concurrency slot (a seat in gateway/admission)
-	// during the pause, so the slot is idle half of the time. Wrong guesses can therefore use at most half of the CPU
-	// time that is available for password checks.
+	// Slow down guessing by pausing for as long as the comparison took. The call keeps its seat in gateway/admission
+	// during the pause. So wrong guesses can use at most half of the CPU time that is available for password checks.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
 		// the call.

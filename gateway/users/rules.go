@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. If the permission was revoked during the request, Visible returns an
-// error. Just omitting the key would make the response incomplete without telling the client.
+// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
+// request, because silently omitting the key would give the client an incomplete response.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -202,11 +202,11 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// For a linearizable stream, identify the caller again with the latest users and roles. This member's copy may be
-	// stale, and a stream cannot be retried once it has begun.
+	// This member's users and roles may be stale, and a stream cannot be retried once it has begun. So for a
+	// linearizable stream, fetch the latest users and roles, and identify the caller again.
 	//
-	// A member that has no users yet skips this step. If users appear during the stream, RecheckStream checks the
-	// permission again.
+	// Skip the fetch if this member has no users yet. RecheckStream covers the case that users are added during the
+	// stream.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

@@ -84,7 +84,7 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Ignore the error. If b has no view yet, Hub.readBulk tries again to pin one when the events are needed.
+		// Ignore the error: Hub.readBulk tries again to pin a view when the events are needed.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -187,7 +187,7 @@ func (h *Hub) load(b *bulk, s *Stream) {
 	}
 	b.loading = true
 	if !h.resources.startLoad(func(ctx context.Context) { h.loadNow(ctx, b) }) {
-		b.loading = false // the hub is being closed
+		b.loading = false // The hub is closing, so the load did not start.
 		b.releaseViewLocked()
 	}
 }
@@ -242,7 +242,8 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete of seg. It returns nil if seg has none, or if batches is empty.
+// bulkOf returns the bulk delete of seg, or nil. batches holds the batches of seg that the caller is about to read. If
+// there are none, bulkOf returns nil.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	if len(batches) == 0 {
 		return nil

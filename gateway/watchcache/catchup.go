@@ -13,8 +13,8 @@ import (
 // reached, or the compacted revision if a compaction has ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
-	// Refuse a new watch that starts below the compacted revision, as etcd does. Do so even if its events are still in
-	// memory (h.window). The check does not apply to a running watch.
+	// As in etcd, refuse a new watch that starts below the compacted revision, even if h.window still has its events. A
+	// watch that is already running may continue.
 	if !w.started {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
@@ -49,8 +49,9 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed a previous value that w needs for this chunk. If so, it
-// returns the compacted revision, and the watch must end, as a lagging watch does in etcd. Otherwise it returns 0.
+// lostPrevious checks whether a compaction has removed a PrevKv that w needs for the events in s.events. If so, it
+// returns the compacted revision, and the caller must end the watch as compacted. etcd also ends a watch that lags so
+// far. Otherwise lostPrevious returns 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -116,15 +117,15 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 // each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
-// readWindow adds events for w to the current chunk (s.events), which Next will deliver. It reads them from the hub's
-// [window] of recent events, starting at p.
+// readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
+// will deliver.
 func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Do not keep events in memory after the window has dropped them.
 	for {
-		next = max(next, p.seg.base+1) // The revisions in [next, seg.base], if any, have no events.
+		next = max(next, p.seg.base+1) // Skip to the start of the segment. The skipped revisions have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
@@ -179,9 +180,8 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory adds w's next events to the result of [Stream.Next]. It takes them from the recent events cached for w's
-// resource (see [history]). It returns false if w's keys are not all in one resource, or if that cache cannot supply
-// w's next revision.
+// readHistory appends w's next events to s.events, reading them from the [history] of w's resource. It returns false if
+// w's keys are not all in one resource, or if the history cannot supply w's next revision.
 func (s *Stream) readHistory(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)

@@ -52,14 +52,14 @@
 //  1. The window holds every event with a revision above window.start, up to window.published.
 //     Batches hold whole revisions. For a bulk delete, the window may hold the spans of the deleted
 //     keys instead of the events (bulk.go).
-//  2. A span's log holds, from its base on, every event of the span with a revision up to
-//     Hub.appended. It grows by whole revisions.
+//  2. A span's log has no gaps: it holds every event of the span from sequence number span.base
+//     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
 //     above Hub.appended. So it misses no event. If the log later receives an event that the watcher
 //     has already read, that event is below the watcher's next revision and is skipped.
-//  4. Hub.fanned is raised to R after all watchers with events at or below R are queued. So if
-//     fanned is loaded first, and a watcher is then neither queued nor behind, the watcher has
-//     received everything up to fanned.
+//  4. Hub.fanned is raised to R only after all watchers with events at or below R are queued.
+//     So a stream can load Hub.fanned and then check a watcher. If the watcher is neither queued
+//     nor behind, it has received everything up to the loaded revision.
 //  5. Next returns a progress notification with revision R only after it has delivered all events at or
 //     below R to the watchers concerned. R is not below any revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a history, and for updates of

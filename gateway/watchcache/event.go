@@ -40,7 +40,7 @@ type plainEvent struct {
 	Kv   *mvccpb.KeyValue
 }
 
-// noPrevious is the previous value of a key that did not exist.
+// noPrevious is a sentinel that means that an event has no previous value.
 var noPrevious = &mvccpb.KeyValue{}
 
 // newEvent encodes an event, once for all watchers. It copies the key and the value, so that the event does

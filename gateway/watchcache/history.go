@@ -6,12 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// history holds the recent events of one resource, in order. All resources share the [window], so a busy resource can
-// push another's events out of it. The history keeps those events available.
+// history holds the recent events of one resource, in order. The [window] is shared by all resources, so a busy
+// resource can push the events of a quiet one out of the window. The quiet resource's history then still has them.
 type history struct {
 	maxEvents int
-	// total points to resources.bytes, which all resources share. It counts the bytes of the histories, the cached
-	// objects, and the previous values that are attached to events.
+	// total points to resources.bytes, the memory counter of the whole cache. The history adds its own size to it.
 	total *atomic.Int64
 	// historyTotal points to a shared counter: the size of all histories.
 	historyTotal *atomic.Int64

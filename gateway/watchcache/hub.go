@@ -28,8 +28,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two functions:
-	// the first iterates like Changes, and the second releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. The first function that
+	// it returns iterates over the changes, as Changes does. The second releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -128,8 +128,8 @@ type Hub struct {
 	// the window do.
 	resources resources
 
-	// fanned is the last revision that has been fanned out: every watcher with new events up to this revision has been
-	// queued on its stream. See invariant 4 in doc.go. mu must be held to change fanned.
+	// fanned is the revision up to which events have been fanned out. This means that every watcher with new events up
+	// to this revision has been added to its stream's inbox; see invariant 4 in doc.go. Changing fanned requires mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -142,7 +142,8 @@ type Hub struct {
 	reads chan struct{}
 	// attachments accounts for the previous values attached to events.
 	attachments attachments
-	// previousMu serializes the reads of previous values. An event's revision selects one of the mutexes.
+	// previousMu keeps several watchers from reading the same previous value from the store at once. An event uses the
+	// mutex that its revision selects.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
@@ -168,9 +169,8 @@ type Hub struct {
 	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set while the hub may have watchers left to wake. [Hub.advance] sets it, and [Hub.wakeStreams] clears
-	// it. Hub.fanned must not advance meanwhile, because those watchers are not yet queued on their streams (invariant
-	// 4 in doc.go).
+	// passing is set from [Hub.advance] until the end of [Hub.wakeStreams]. During that time, some watchers with new
+	// events might not be queued on their streams yet, so Hub.fanned must not advance (invariant 4 in doc.go).
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -188,8 +188,7 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting holds the revision that each stream waits for. The stream is woken once the hub has fanned out that
-	// revision to the watchers (see Hub.fanned).
+	// waiting maps each waiting stream to a revision. The hub wakes the stream once Hub.fanned reaches that revision.
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -245,9 +244,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers. Also wake it if the window of recent events has a new segment, so that old
-	// segments can be freed. The segments form a linked list, so a sleeping hub keeps every segment from h.pos onward
-	// in memory.
+	// Wake the hub if there are watchers. Also wake it if the window has a new segment, so that the hub advances h.pos.
+	// Otherwise h.pos would keep old segments in memory, because the segments form a linked list.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check below sees the new watcher.
@@ -465,8 +463,7 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then records in h.fanned that all
-// revisions up to h.appended have been fanned out.
+// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then raises h.fanned to h.appended.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -479,8 +476,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have grown during the wake-ups, because Hub.join skips events while nothing is watched. No live
-	// watcher needs the skipped events, so it is safe to advance h.fanned past them.
+	// h.appended may have grown while h.mu was released, because Hub.join moves it to the end of the window if nothing
+	// is watched. No live watcher needs the events that join skipped, so h.fanned may pass them too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -489,13 +486,12 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is how many watchers [Hub.pass] must be about to wake before it calls the streams' OnFanOut callbacks. The
-// callbacks let streams combine their responses into fewer socket writes. With fewer watchers, combining is not worth
-// its cost.
+// minFanOut is the minimum number of watchers in one wake-up for which the hub calls the OnFanOut callbacks. These
+// callbacks let streams combine their responses into fewer socket writes, which does not pay off for fewer watchers.
 const minFanOut = 8
 
-// announce calls the [Stream.OnFanOut] callback of each stream that is about to be woken. It does nothing if [Hub.pass]
-// is about to wake fewer than minFanOut watchers.
+// announce calls the [Stream.OnFanOut] callback of each stream in h.wakeUps. It does nothing if h.wakeUps has fewer
+// than minFanOut watchers.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.wakeUps {
@@ -522,7 +518,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // Flush first: a bulk delete stops delivery to the spans it overlaps.
+				break // Flush the events collected so far, before the bulk delete ends the spans that it overlaps.
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
@@ -561,8 +557,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim the logs of slightly more spans than this pass has appended to, so that trimming keeps up with appending.
-	// Old events then do not stay in memory for long.
+	// Trim slightly more span logs than were just appended to. Trimming then keeps up with appending, and old events do
+	// not stay in memory for long.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -604,7 +600,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	h.passing = true // h.fanned must not advance until the streams are woken.
+	h.passing = true // Keep skipToTailLocked from advancing h.fanned before the streams are woken.
 	h.skipToTailLocked()
 }
 
@@ -630,8 +626,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision arranges for s to be woken once the hub has fanned out all events up to revision (see [Hub.fanned]).
-// If s already waits for a lower revision, the call has no effect.
+// wakeAtRevision arranges for s to be woken once h.fanned reaches revision. If s already waits for a lower revision,
+// the call has no effect.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

@@ -10,8 +10,8 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// fillLargeDelivery marks d as a Large delivery of w's next revision. That revision's events do not fit in memory, so d
-// holds none of them. [Stream.ReadLarge] reads them from the store.
+// fillLargeDelivery fills d for a revision whose events do not fit in memory (w.large). It sets d.Large and adds no
+// events. The caller of Next reads them with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
@@ -20,7 +20,7 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 }
 
 // ReadLarge calls fn with the events of a Large delivery, in order and in chunks. fn may keep the events but not the
-// slice. An error from fn stops ReadLarge, and is returned.
+// slice. If fn returns an error, ReadLarge stops and returns that error.
 //
 // If the revision is already compacted, ReadLarge removes the watcher and returns the compacted revision.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {

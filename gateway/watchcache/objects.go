@@ -28,7 +28,7 @@ const (
 // at recent revisions.
 type objects struct {
 	history *history
-	// total points to the counter of the memory that all resources use together.
+	// total points to resources.bytes, the memory counter of the whole cache. The cached objects count toward it.
 	total *atomic.Int64
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
@@ -240,8 +240,8 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// If a key changed several times after the given revision, use only the first change. That change replaced the
-		// version that the view needs.
+		// If a key changed several times after the given revision, use only the first change. The version that it
+		// replaced is the one that was current at that revision.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})

@@ -12,12 +12,13 @@ import (
 //
 // Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the total size of the events that were added to p.young and p.old. An event's size is not
-	// subtracted when a newer version of its key replaces it.
+	// maxBytes limits the total size of the events that were added to p.young and p.old. An event still counts after a
+	// newer version of its key has replaced it.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
-	// young and old hold two generations of keys. A key that does not change for a whole generation is forgotten.
+	// young and old hold two generations of keys. When young is full, it replaces old. So a key is forgotten if it does
+	// not change for a whole generation.
 	young map[string]*lastVersion
 	old   map[string]*lastVersion
 }
@@ -50,8 +51,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must be the version from before e's transaction, so a version with e's own revision is not usable.
-	// Returning nil is safe: if the previous version is needed, it is read from the store.
+	// PrevKv must be the version from before e's transaction, so do not return a version that this transaction wrote.
+	// Returning nil is always safe, because WithPrevious then reads the version from the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -63,10 +64,10 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory used by the attached previous values and by their events, which a.events keeps alive.
+	// bytes is the memory used by the attached previous values. It includes the events themselves, because a.events
+	// keeps them from being garbage collected.
 	bytes atomic.Int64
-	// total points to the shared memory counter resources.bytes. That counter includes the attached values as well as
-	// the cached events and objects.
+	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64
 	// dropped counts the evicted attachments.
 	dropped atomic.Int64
@@ -91,7 +92,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull stores full, the encoding of e with PrevKv, in e. It clears e.prev, which is no longer needed.
+// setFull caches the encoding of e with PrevKv in e.wireWithPrev. It clears e.prev, which is no longer needed.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -30,7 +30,7 @@ func (s *Stream) RequestProgress() {
 // allBegun reports whether the stream has watchers and all of them start at or below revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
-		s.latestStart = 0 // Recompute latestStart, because it may come from a removed watcher.
+		s.latestStart = 0 // Recompute latestStart, because the watcher that set it may have been removed.
 		for _, w := range s.watchers {
 			s.latestStart = max(s.latestStart, w.start)
 		}
@@ -53,10 +53,9 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, one of the following
-// holds:
-//   - Stream.Next has more events for w.
-//   - The Stream.Wake channel will fire when the hub reaches minRevision.
+// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, the caller should try again
+// later: either Stream.Next has more events for w, or the Stream.Wake channel will fire when the hub reaches
+// minRevision.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -102,8 +101,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// Drop this request, and try the next one, if any. Either the stream has no watchers left, or a watcher added
-		// after the request starts above the revision that would be reported.
+		// Drop this request, and try the next one, if any. As in RequestProgress, a request is dropped if the stream
+		// has no watchers, or if a watcher starts above the revision to report.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

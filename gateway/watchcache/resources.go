@@ -25,22 +25,22 @@ const (
 	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
 	// belong to no resource.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. Clients choose the path, and no other memory limit
-	// covers it.
+	// maxPathBytes limits the length of a cached resource's path. It is needed because clients choose the paths, and
+	// paths do not count against Config.MaxBytes.
 	maxPathBytes = 1024
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.
 	loadAfter = 2
 	// retryAfter is how many list requests must miss the cache before a failed load is retried.
 	retryAfter = 100
-	// objectsShare limits the size of one resource's cached objects. They are loaded only if they fit into
-	// Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
+	// objectsShare limits how much of the cache one resource's objects may take. They are loaded only if they fit into
+	// Config.MaxBytes/objectsShare bytes. Once loaded, they may grow to twice that size.
 	//
-	// Larger resources are left to the store's block cache, which is more compact. Caching them here would save a
-	// third of a list's CPU time, but it would more than double the memory use of a small store.
+	// Larger resources are read through the store's block cache, which needs less memory. Caching their objects would
+	// save a third of the CPU time of a list, but would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter keeps the load of one resource from evicting the objects of another that was read recently. A
-	// resource counts as recently read until the cache has served this many hits for other resources.
+	// unusedAfter is the number of cache hits on other resources after which a resource counts as unused. Loading the
+	// objects of one resource may evict only the objects of unused resources.
 	unusedAfter = 100
 )
 
@@ -56,14 +56,14 @@ type resource struct {
 	// missedLists counts the list requests that have missed the cache since the last load. A failed load makes the
 	// count negative, to delay the next attempt.
 	missedLists atomic.Int64
-	// lastRead records when this resource last had a cache hit. It is a value of resources.clock, which counts the hits
-	// of all resources.
+	// lastRead is the value of resources.clock at this resource's last cache hit. That clock is a counter that advances
+	// with every hit on any resource.
 	lastRead atomic.Int64
 	loading  atomic.Bool
 
 	// serial is the resource's position in the order of creation.
 	serial int64
-	// sweptActivity is the result of resource.activity at the last Sweep. resources.mu guards it.
+	// sweptActivity is the resource's count of events and reads at the last Sweep. resources.mu guards it.
 	sweptActivity int64
 }
 
@@ -72,8 +72,8 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default number of events in a resource's history. resources.sizes overrides this default for
-	// individual paths. A size of zero disables the cache.
+	// events is the default limit on the number of events in a resource's history. rs.sizes overrides it for individual
+	// resources. A limit of zero disables the resource's cache.
 	events int
 	sizes  map[string]int
 
@@ -132,10 +132,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Use one version of the map for both the lookup and the maxResources check, here and again under the lock.
-	// Otherwise another goroutine could add this resource in between and fill the map, and getOrCreate would return nil
-	// for a resource that exists. The publisher would then skip an event, and the resource's history would have an
-	// undetected gap.
+	// Load the map once, and use it for both the lookup and the maxResources check. The same applies under the lock
+	// below. With two loads, another goroutine could add this resource in between and fill the map. getOrCreate would
+	// then return nil for a resource that exists, and the resource's history would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -240,10 +239,10 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit/2 divided by the number of resources.
+		// Halve every history that is larger than half of an equal share of the limit.
 		//
-		// Rounds of this loop are rare, because each frees about limit/4 or more: the total exceeds limit, and the
-		// smaller histories add up to at most limit/2, so the halved ones held at least limit/2.
+		// This frees about a quarter of the limit or more, so it is rarely needed. The histories that are left alone
+		// hold at most half of the limit together, so those that are halved hold more than half.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -254,8 +253,8 @@ func (rs *resources) shrinkHistories() {
 	}
 }
 
-// makeRoom brings the cache's size down to rs.maxBytes. It first evicts cached objects, starting with the least
-// recently read resource. If that is not enough, it drops the oldest events of r.
+// makeRoom reduces the size of the cache to rs.maxBytes. It first evicts cached objects, one resource at a time, in
+// least recently read order. If that is not enough, it drops the oldest events of r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {

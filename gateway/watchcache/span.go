@@ -29,15 +29,16 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read the whole log.
 	idle []*Watcher
-	// round is incremented each time that takeIdleLocked empties the idle list. So a watcher whose Watcher.round is
-	// lower is no longer in the list.
+	// round counts how often takeIdleLocked has emptied sp.idle. A watcher whose Watcher.round is lower has therefore
+	// been removed from sp.idle.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
 	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
 	// themselves.
 	ended bool
-	// endedAt is set when the hub ends the span. The span's log is complete up to this revision.
+	// endedAt is set when the hub ends the span. All of the span's events up to this revision were added to the log
+	// before then.
 	endedAt int64
 }
 
@@ -88,8 +89,10 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span and returns its idle watchers. The span's log must be complete up to the given revision.
-// The hub's goroutine calls finish with Hub.mu held.
+// finish ends the span, empties its log, and returns its idle watchers. The hub's goroutine calls finish with Hub.mu
+// held.
+//
+// REQUIRES: all of the span's events up to the given revision have been added to the log.
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

@@ -15,8 +15,9 @@ type index struct {
 
 type rangeKey struct{ key, end string }
 
-// node is a node of a treap: a search tree by (key, end) that is also a heap by priority. Each node stores
-// the greatest end in its subtree, so that stab can skip subtrees that end before a key.
+// node is a node of a treap: a binary search tree, ordered by (key, end), that is also a heap ordered by priority. Each
+// node stores the greatest range end in its subtree, so that a search for a key can skip subtrees that end before that
+// key.
 type node struct {
 	span        *span
 	maxEnd      []byte // nil means unbounded

@@ -20,7 +20,7 @@ type Watch struct {
 	Start int64
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
-	// Previous is set if the caller will call WithPrevious for the events.
+	// Previous must be set if the caller will call Hub.WithPrevious to get the events with PrevKv.
 	Previous bool
 	// Owner is opaque to the hub. Watcher.Owner returns it.
 	Owner any
@@ -43,10 +43,10 @@ type Watcher struct {
 	// span is the watched key or range, with its log of recent events (see [span]). It is nil while the watcher is
 	// behind and has to catch up.
 	span *span
-	// started is set once the watcher's start revision has been accepted as not compacted.
+	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set when the watcher has read all events in span.log. New events do not clear it at once. The hub adds
-	// the watcher to Stream.inbox, and idle stays set until the stream takes the watcher from there.
+	// idle is set when the watcher has read all events in span.log. When new events arrive, the hub adds the watcher to
+	// Stream.inbox. The stream clears idle only when it takes the watcher out of the inbox.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -138,8 +138,9 @@ type Stream struct {
 	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
 	// request is pending.
 	minProgress int64
-	// lastRequested is like minProgress, but for the newest progress request, if several are pending. If a progress
-	// notification reports a lower revision, that request stays pending.
+	// lastRequested is the lowest revision that can answer the newest progress request. It may be above minProgress if
+	// several requests are pending. The newest request stays pending until a notification reports at least this
+	// revision.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -153,8 +154,8 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of the events in Stream.events.
 	bytes int
-	// pendingEvents is the number of events in the last Delivery. The metric Hub.pending includes these events until
-	// Stream.finishDelivery counts them as sent.
+	// pendingEvents is the number of events in the last Delivery. They count as pending in the hub's metrics until
+	// finishDelivery counts them as sent.
 	pendingEvents int64
 	// hits and recent are scratch space.
 	hits   []keyedEvent
@@ -181,8 +182,7 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether Next has more watchers to serve in its current cycle (see [Stream]). It returns false if the
-// next of them is still catching up.
+// InCycle reports whether [Stream.Next] is in the middle of a cycle, and the next watcher to serve is not catching up.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.
@@ -216,7 +216,7 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 		h.keyBytes.Add(-size)
 		return nil, 0, ErrTooManyWatchers
 	}
-	// The published revision may lag behind the revision that the store has acknowledged.
+	// Ask the store too, because it may have acknowledged a revision that is not published yet.
 	revision = max(h.window.published.Load(), h.source.Revision())
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,
@@ -411,8 +411,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Defer a watcher to the next cycle if it has reached s.barrier and must wait for the others. Also defer it if
-		// it waits for the events of a bulk delete.
+		// Postpone two kinds of watchers to the next cycle: those that have reached s.barrier and wait for the other
+		// watchers, and those that wait for the events of a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -444,7 +444,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	for ; at < len(sp.log); at++ {
 		e := sp.log[at]
 		if e.revision < w.next {
-			continue // The event precedes the watcher's next revision.
+			continue
 		}
 		if s.fullAt(e.revision, last) || s.barrier != 0 && e.revision > s.barrier {
 			more = true

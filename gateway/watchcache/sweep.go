@@ -12,9 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so it may have ignored the events of resources that did not fit. If such a resource is
-		// cached later, its history will lack those events. So make new histories start no earlier than the current
-		// revision.
+		// The cache holds maxResources resources, so it may have ignored the events of further resources. If one of
+		// those is cached later, its history must not start before the current revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -22,8 +21,7 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// The resource may be cached again later. Its new history will lack the events dropped here, so it must start
-		// after them.
+		// If the resource is cached again later, its new history must start after the events that are dropped here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.clear()
 	}

@@ -34,8 +34,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the segment's bulk delete, or nil. A segment with a bulk delete has a single batch, which holds
-	// the other events of the same revision, if any. Do not read bulk until segment.n is positive.
+	// bulk is the segment's bulk delete, or nil. Do not read it until segment.n is positive. A segment with a bulk
+	// delete has only one batch, which holds any other events of that revision.
 	bulk *bulk
 	// bytes is the segment's size, and events is its number of events. The publisher updates both fields. If the
 	// segment holds a bulk delete, window.grow updates them too.
@@ -56,7 +56,7 @@ func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
 	}
-	size := 0 // Do not read seg.events, which window.grow changes under the window's lock.
+	size := 0 // Count the events here. seg.events must not be read without the window's lock, because window.grow changes it.
 	for i := range seg.batches[:seg.n.Load()] {
 		size += len(seg.batches[i].events)
 	}
@@ -114,11 +114,10 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// The window also has a soft size limit, recent, which scales with the store's size. Exceeding it evicts only
-	// events that the [Hub] has already passed on to its watchers.
+	// recent is the window's soft size limit, which scales with the store's size. Above this limit, the window drops
+	// old events that the hub has already read.
 	recent *recentLimit
-	// fanned points to [Hub.fanned], the revision up to which the hub has read all events and passed them on to its
-	// watchers.
+	// fanned points to [Hub.fanned]. The hub has read all events up to that revision.
 	fanned *atomic.Int64
 	// bytes and events count the window's contents. The publisher writes them.
 	bytes, events atomic.Int64
@@ -187,14 +186,15 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return extended
 }
 
-// limit returns the window's soft size limit. Above it, the window drops old events, but only those that the hub has
+// limit returns the window's soft size limit. Above this limit, the window drops old events that the hub has already
 // read.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: use <, not <=. If w.fanned equals oldestEnd, the hub's read position may still be in the oldest segment.
+	// NB: use <, not <=. If w.fanned equals oldestEnd, the hub has read the whole oldest segment, but Hub.pos may still
+	// point into it.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
@@ -220,8 +220,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds size and events to the window's totals, after events of bulk delete b have been loaded into memory. It does
-// nothing if b is no longer in the window.
+// grow adds the loaded events of bulk delete b to the window's byte and event counts. It does nothing if b is no longer
+// in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -251,8 +251,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, last] at the front of the window, provided that w.start == last. It reports
-// whether it inserted anything. Only the publisher calls it.
+// prepend inserts the revisions (base, last] at the front of the window. It does nothing unless the window starts right
+// after revision last. It reports whether it inserted anything. Only the publisher calls it.
 func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -315,7 +315,7 @@ func (w *window) tail() (position, int64) {
 	return position{seg, n}, seg.batches[n-1].revision
 }
 
-// position is a place between two batches.
+// position is a read position in the [window]. It points just before batch i of a segment.
 type position struct {
 	seg *segment
 	i   int

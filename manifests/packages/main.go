@@ -152,8 +152,9 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// Show the output only on failure. The linker warns about host and user lookups in a static C library, but that is
-	// harmless. The program resolves hosts in Go (see cmd/pebbledash/static.go) and never looks up users.
+	// Show the output only on failure, because even a successful build prints linker warnings about host and user
+	// lookups in a static C library. They are harmless: the program resolves hosts in Go (see
+	// cmd/pebbledash/static.go), and never looks up users.
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
 	}

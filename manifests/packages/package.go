@@ -177,8 +177,8 @@ func (r *release) units() (template, unit []byte, err error) {
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")
 	unit = replace(unit, "Pebbledash, member %i", summary)
 	unit = replace(unit, "/etc/pebbledash/%i.env", "/etc/pebbledash/pebbledash.env")
-	// Add the data directory to StateDirectory too, so that systemd corrects the directory's owner after a restore that
-	// was run as root.
+	// Also list the data directory in StateDirectory. A restore that is run as root leaves that directory owned by
+	// root, and systemd then corrects the owner.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
 		err = errors.New("cannot convert pebbledash@.service to a plain unit: an unexpected %i remains")

@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. gRPC never returns a buffer of 1 KiB or less to a pool.
+	// MinBytes is the size of the smallest pooled buffer. Smaller buffers could not be recycled, because gRPC does not
+	// put a buffer of 1 KiB or less back into its pool.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20

@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// An HTTP server has two limits on its connections: maxHTTP, and the process's limit on open files divided by
-// filesPerHTTP. The lower limit applies.
+// An HTTP server may have at most maxHTTP connections. They also must not use more than 1/filesPerHTTP of the process's
+// limit on open files.
 const (
 	maxHTTP      = 1024
 	filesPerHTTP = 8
@@ -81,8 +81,8 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.conns) >= h.limit {
-		// Evict the connection that has been idle longest. But if busy connections exceed three quarters of the limit,
-		// evict the connection that has been busy longest.
+		// Normally evict the connection that has been idle longest. If more than three quarters of the allowed
+		// connections are busy, evict the one that has been busy longest instead.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()
