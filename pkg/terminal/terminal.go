@@ -46,8 +46,10 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [EscapeText] to each write. Do not wrap a Writer in a buffer: the buffer could split a character or a
-// sequence of Writer.Allowed across two writes, and Writer would escape the pieces. The destination may be buffered.
+// Writer applies [EscapeText] to each write.
+//
+// Put any buffering after the Writer, not before it. A buffer could split a UTF-8 character or an allowed escape
+// sequence across two writes, and Writer would then escape both parts.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

@@ -32,9 +32,8 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a write has
-	// no raft entry. Instead, it waits until the sequencer is confirmed to be still in charge, and until the changes
-	// that the write read are applied.
+	// Confirming and Confirmed apply to a write that changed nothing, and so has no raft entry. Between these steps,
+	// the write waits until the sequencer's epoch is confirmed and the changes that it has read are applied.
 	Confirming
 	Confirmed
 

@@ -56,7 +56,8 @@ func (l *Log) trim(ctx context.Context) error {
 		if int64(used) <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The next pass deletes the oldest quarter of the remaining time range.
+		// The log is still too large. Raise floor, so that the next pass deletes the oldest quarter of the remaining
+		// time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
@@ -99,9 +100,9 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are normally timestamps, but the last one is in the future, so the clock must once have been
-		// far ahead. Since then, each new number has been the previous one plus 1. Such numbers do not show an entry's
-		// age, so keep a fixed number of entries.
+		// Sequence numbers are normally timestamps. The last one lies in the future, so the clock was once far ahead,
+		// and the numbers have only been incremented since. They no longer show an entry's age, so keep a fixed number
+		// of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -168,7 +168,7 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: left})), nil
 }
 
-// withNextRevision appends the write that increments the revision.
+// withNextRevision returns writes, followed by a write that increments the auth revision.
 func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }
@@ -186,7 +186,7 @@ func roleRow(r *Role) Write { return row(rolePrefix+r.Name, r) }
 func row(key string, of any) Write {
 	value, err := json.Marshal(of)
 	if err != nil {
-		panic(err) // The rows hold only strings, bytes and numbers.
+		panic(err) // Cannot happen: a row contains only strings, bytes and numbers.
 	}
 	return Write{key, value}
 }

@@ -70,9 +70,9 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
 }
 
-// jwts issues and verifies JSON web tokens. A token names a user and an auth revision. It stays valid until it expires,
-// even if the user or the password changes. But any change to users or roles raises the auth revision, and older tokens
-// then lose access to keys.
+// jwts issues and verifies JSON web tokens. A token contains a user name and an auth revision. Verify accepts a token
+// until it expires, even if the user or the password has changed. However, such a change raises the auth revision, and
+// permission checks on keys reject a token with an older revision.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if this server only verifies tokens

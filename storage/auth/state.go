@@ -19,11 +19,11 @@ const Root = "root"
 
 // The keys of the table's rows. They are part of the file format, and should not be changed:
 //
-//	meta          metaRow; the first change creates it
-//	secret        the secret that signs simple tokens together with a member's key;
-//	              it exists while authentication is on
-//	user/<name>   User
-//	role/<name>   Role
+//	meta          a metaRow, written by the first change to the table
+//	secret        a random value that is part of every simple token's signature;
+//	              present while authentication is on
+//	user/<name>   a User
+//	role/<name>   a Role
 const (
 	metaKey    = "meta"
 	secretKey  = "secret"
@@ -31,7 +31,7 @@ const (
 	rolePrefix = "role/"
 )
 
-// firstRevision is the revision of a state that was never changed.
+// firstRevision is the auth revision of a State that was never changed.
 const firstRevision = 1
 
 // metaRow holds the table's global settings. Its JSON is part of the file format and should not be changed. The same
@@ -50,7 +50,7 @@ type User struct {
 	NoPassword bool `json:"no_password,omitempty"`
 	// Roles holds the names of the user's roles, sorted.
 	Roles []string `json:"roles,omitempty"`
-	// Since is the revision at which the user was created or the password was last changed.
+	// Since is the auth revision at which the user was created or the password was last changed.
 	Since uint64 `json:"since"`
 }
 

@@ -48,28 +48,26 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens issues and verifies signed tokens. The issuing member signs a token with its own key, and announces that
-// key to the other members. So a login needs no write to the store, and every member can verify any token. Keys are
-// rotated, and exist only in memory, never in a file or backup. The signature also covers the auth table's secret, so
-// disabling authentication invalidates all tokens.
+// simpleTokens issues and verifies signed tokens. Each member signs with its own key, and announces that key to the
+// other members. So a login needs no write to the store, and every member can verify any token. Keys are rotated, and
+// exist only in memory. The signature also covers the auth table's secret, so disabling authentication invalidates all
+// tokens.
 //
-// That token format is versionOwn. Members of older releases support only versionShared, which is weaker: its signing
-// key is the auth table's secret, and that secret is in every backup. All members use versionShared as long as the
-// cluster may contain such a member. After the switch to versionOwn, versionShared tokens stay valid for at most one
-// more TTL. During that time, a member accepts them only if its current process issued or checked one before the
-// switch.
+// This format is versionOwn. Older releases support only versionShared, which is weaker: it signs with the auth table's
+// secret, which is in every backup. All members issue versionShared tokens while the cluster may contain an older
+// release. After the switch to versionOwn, a member still accepts versionShared tokens until one TTL after its process
+// last saw that format in use (see lastSharedAt).
 //
-// As in etcd, a token is valid for one TTL after its last use. But a member knows only of the uses that it has
-// served itself. When a member sees a token for the first time, it counts the TTL from the token's time of
-// issue. It measures that age on the issuer's clock, because clocks differ.
+// As in etcd, a token expires one TTL after its last use, but each member tracks only the uses that it has served. For
+// a token that it has not seen before, a member counts the TTL from the time of issue, on the issuer's clock. So it may
+// refuse a token that is still in use at another member. The client then logs in again.
 //
-// As a result, a member refuses a token that it has not seen before and that is older than the TTL. The client
-// then logs in again. As in etcd, a restarted member also refuses the tokens that it issued before the restart.
+// As in etcd, a restarted member refuses the tokens that it issued before the restart.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is when this process last found the cluster still using the old token format, versionShared. It is
-	// in Unix nanoseconds on this member's clock, or 0 for never.
+	// lastSharedAt is the last time that simpleTokens.version returned the old token format, versionShared. It is in
+	// Unix nanoseconds on this member's clock, or 0 if that has never happened.
 	lastSharedAt atomic.Int64
 	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
 	member, processID uint64
@@ -174,7 +172,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Another member may start issuing these tokens before this one does.
+		return true // Accept these even before this member issues them: another member may switch first.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

@@ -56,7 +56,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	lines := map[string]*Line{}
 	for _, id := range ids {
 		switch m, err := r.Manifest(ctx, id); {
-		case errors.Is(err, fs.ErrNotExist): // It was pruned meanwhile.
+		case errors.Is(err, fs.ErrNotExist): // The backup was probably pruned after it was listed.
 			c.vanishedErr = err
 			continue
 		case isDamage(err):
@@ -127,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. A segment covers a range of revisions, so it can overlap several spans. For
-		// example, a backup taken within that range sorts before the segment, and may have started a span of its own.
+		// Merge all spans that s overlaps. There can be several: a backup taken in the middle of a segment's revisions
+		// sorts before that segment, so it may already have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -159,8 +159,8 @@ type Hole struct {
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the same [Line] has a backup at a revision above From. Restorable history resumes at that
-	// backup.
+	// Bridged is true if the same [Line] has a backup after the start of the hole. Revisions from that backup on can be
+	// restored again.
 	Bridged bool
 }
 
@@ -172,8 +172,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that end at or after the next backup's revision. Prune may have removed the segments
-		// before them, so a gap there does not mean that changes were lost.
+		// Consider only the segments that end before the next backup's revision. The later ones do not indicate a hole:
+		// Prune may have kept them for that backup, and removed the earlier ones on purpose.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -47,7 +47,7 @@ type ChangesHead struct {
 	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is a time, by the member's clock, at which To was the newest revision.
+	// Time is a moment when revision To was the member's newest revision. It is read from the member's clock.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`

@@ -74,8 +74,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the next revision that [ChangesWriter.AddKept] recorded. Each such revision identifies a version
-// that predates the change set and still exists. ok is false if there are no more.
+// NextKept returns the revision of the next version that predates the change set and still exists (see
+// [ChangesWriter.AddKept]). ok is false if there are no more.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

@@ -72,8 +72,8 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// A new file gets the current generation, which is the ID of the newest backup. [Repository.Prune] keeps the files
-	// of this generation, even if no manifest lists them yet.
+	// Use the ID of the newest backup as the generation of a new file. [Repository.Prune] keeps files with this
+	// generation, even if no manifest lists them yet.
 	return c.Previous.ID
 }
 
@@ -252,9 +252,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another backup was added after c.Previous. A Prune may still be running, and it is only guaranteed to
-	// keep the newest backup that it saw. If that is the other backup, the Prune could remove the files that m shares
-	// with c.Previous.
+	// Fail if another process has added a backup after c.Previous. A running Prune may consider that backup the newest.
+	// It could then remove c.Previous and its files, some of which m also uses.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

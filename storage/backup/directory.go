@@ -61,9 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. If it is a manifest or the REPOSITORY file, report it
-			// anyway. If a manifest were wrongly omitted, Prune would delete the files of that backup. If REPOSITORY
-			// were wrongly omitted, a writer would replace it.
+			// The file was listed, but Stat cannot find it. Report a manifest or the REPOSITORY file anyway, because it
+			// may still exist, and omitting it would be dangerous: Prune would delete the files that the manifest
+			// lists, and a writer would overwrite REPOSITORY.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

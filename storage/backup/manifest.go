@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds Manifest.Increments and File.Generation. It has a new number so that older releases refuse
-	// it. They would otherwise prune the files whose names they do not recognize.
+	// extendedFormat adds Manifest.Increments and File.Generation. Older releases must refuse such a manifest, because
+	// they would not recognize the names of its files and would prune them.
 	extendedFormat = 2
 )
 
@@ -127,9 +127,9 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the newest backup at the time when the file was written. If there was no backup yet,
-	// it is firstGeneration. In a bucket, Generation is part of the file's name; see Repository.Prune for the
-	// reason. If the repository is a directory, Generation is "".
+	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration if there was
+	// none. It is part of the file's name in a bucket, so that [Repository.Prune] can recognize and keep recent files.
+	// In a directory, Generation is "".
 	Generation string `json:"generation,omitempty"`
 }
 

@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the newest point in any of the lines. This is the end of the [Line] with the newest backup, unless
-// another line reaches a later state of the same cluster.
+// newestEnd returns the newest point in any of the lines. Normally this is the end of the [Line] that has the newest
+// backup. If that backup is stale, another line of the same cluster may end later, and is chosen instead.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -128,15 +128,15 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e and other belong to the same cluster, and e is the older state.
+// isBehind reports whether e is an older state of the same cluster as other.
 //
-// REQUIRES: e's line comes after other's line in Catalog.Lines, which means that e's line has the newer backup.
+// REQUIRES: the newest backup of e's [Line] is newer than that of other's Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// e is behind only if it has both a lower revision and an earlier time. A lower revision alone proves nothing,
-	// because restoring a cluster also lowers its revision.
+	// A lower revision alone does not show that e is older, because restoring a cluster also lowers its revision. So e
+	// must have an earlier time too.
 	//
-	// The exception is an Unconfirmed backup with no segments after it. Such a backup can hold stale data even if it is
-	// recent, so its time is ignored.
+	// The time is ignored if e is an Unconfirmed backup with no segments after it, because such a backup can be recent
+	// and still hold stale data.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -206,25 +206,25 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for detecting a clock jump. An interval of at most minJump between two consecutive backups
-// or segments never counts as a jump.
+// minJump is the longest time between two consecutive backups or segments that is never treated as a clock jump.
 const minJump = time.Minute
 
-// jumpsOver reports whether the clock jumped past time t between steps i and i+1.
+// jumpsOver reports whether the clock skipped time t by jumping forward between span.steps[i] and span.steps[i+1]. Each
+// step is a backup or a segment.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval alone does not prove that the clock jumped. Also require a step that is out of order, which is
-	// one of:
-	//   - A step before step i, with a time in (t, to).
-	//   - A step after step i+1, with a time in (from, t).
+	// A long interval alone does not prove that the clock jumped. There must also be a step whose time is out of order:
+	// either a step before i with a time in (t, to), or a step after i+1 with a time in (from, t).
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
-// revisionAt returns the revision that was current at time t, which must lie between step i and the next step.
+// revisionAt returns the revision that was current at time t.
+//
+// REQUIRES: t lies between the times of span.steps[i] and the next backup or segment.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
 	from := span.steps[i]
 	s := span.segmentAfter(i)
@@ -265,8 +265,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that would leave a gap after p.Revision. Its changes are not lost: a second writer has stored
-		// a longer segment that includes them.
+		// Skip a segment that begins after p.Revision, because it cannot be applied yet. Another writer has stored an
+		// overlapping segment that begins early enough and contains the same changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

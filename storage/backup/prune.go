@@ -118,11 +118,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// An unreadable manifest may still be intact: it may need another encryption key or a newer release. The time
-		// of its backup is unknown, so Prune cannot tell whether a time-based rule would keep that backup. Refuse to
-		// prune unless both conditions hold:
-		//   - The rule keeps backups by count alone: it sets only Last.
-		//   - At least rule.Last newer backups are intact.
+		// An unreadable manifest may be intact, and only need another encryption key or a newer release. Its time is
+		// unknown, so Prune cannot tell whether a time-based rule would keep it. Continue only if the rule sets nothing
+		// but Last, and at least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -142,14 +140,14 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. kept is the map that Retention.keeps returned.
+// unneededSegments returns the segments that Prune may remove. The last argument is the result of Retention.keeps.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// c.orphans, the segments of each [Line] that has no backup left, are never needed. A restore replays only the
-	// segments that follow a backup, and any future backup will be newer than these segments.
+	// The segments of a [Line] that has no backups left (c.orphans) are never needed. A restore replays only the
+	// segments after its backup, and any future backup will be newer than they are.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// A restore replays only the segments that follow its backup. So find the oldest backup whose later segments
-		// must be kept. All segments before that backup are unneeded.
+		// Find the oldest backup that must stay restorable together with its segments. The segments before it are
+		// unneeded, because a restore replays only the segments after its backup.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

@@ -248,7 +248,7 @@ type errorRecordingReader struct {
 
 func (w *errorRecordingReader) Read(p []byte) (int, error) {
 	n, err := w.Reader.Read(p)
-	if err != nil && err != io.EOF { // A wrapped io.EOF is an error, not the end of the object.
+	if err != nil && err != io.EOF { // Do not use errors.Is: only an unwrapped io.EOF marks the object's end.
 		w.err = err
 	}
 	return n, err

@@ -82,7 +82,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
-	// Keep selects which of the checkpoint's records to keep, as in mvcc.Adoption.
+	// Keep reports whether to keep a record of the checkpoint, such as a user or an alarm. See mvcc.Adoption.Keep.
 	Keep func(table, row string) bool
 	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.
 	Bump int64
@@ -138,8 +138,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Source must return the same string for two restores of the same state, even if they used different segments.
-	// So identify the leases and users by their content, not by the segment that supplied them.
+	// Two restores can reach the same state from different segments, and must then return the same string. So describe
+	// the leases and users by their checksums.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -168,7 +168,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.fallback) // Increments apply whole and in order, so drop old fallback leases.
+		clear(rs.leases.fallback) // Each increment is applied in full, so earlier fallback leases are not needed.
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
@@ -220,8 +220,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the changes come from the same cluster history as the restored state. The checksum of their first
-	// change at from.Revision must equal from.Sum (see [Mark]).
+	// Check that the change set continues the restored state, and not another history with the same revision numbers.
+	// Both must have the same checksum for revision from.Revision (see [Mark]).
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

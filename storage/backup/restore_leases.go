@@ -12,14 +12,15 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback supplies the lease of a restored key if leaseSet.live lacks that lease. It holds the leases that
-	// appeared in a change set or were removed from leaseSet.live. It is cleared before each increment is applied.
+	// fallback holds the leases that a change set has mentioned, and those that were removed from leaseSet.live. It is
+	// cleared before each increment is applied.
 	//
-	// A lease can be missing from leaseSet.live for three reasons:
+	// If a restored key refers to a lease that is not in leaseSet.live, the restore takes the lease from fallback. That
+	// happens in three cases:
 	//   - The restore stops in the middle of a [Segment].
-	//   - The lease was revoked while the last change set was being read.
-	//   - The restore missed the lease's grant. This can happen if the members' clocks differ, because
-	//     segments that end at the same revision are ordered by time.
+	//   - The lease was revoked while the member was producing the last change set.
+	//   - The restore skipped the segment that granted the lease. Segments that end at the same revision are
+	//     sorted by time, so their order can be wrong if the members' clocks differ.
 	fallback map[int64]mvcc.Lease
 }
 

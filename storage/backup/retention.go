@@ -14,20 +14,19 @@ type Retention struct {
 	// Within is the length of the period in which every point in time must stay restorable. The period ends at the
 	// newest backup.
 	Within time.Duration
-	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup are not
-	// counted. Daily and Weekly do the same for days and weeks.
+	// Hourly is the number of hourly backups to keep. Prune keeps the last backup of each recent hour, and does not
+	// count hours without a backup. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
 // minInterval is a lower bound on the expected time between unscheduled backups (see nextSteadyTime).
 const minInterval = time.Hour
 
-// nextSteadyTime returns the SteadyTime and the Interval of a backup that is added now.
+// nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
 //
-// Steady time follows the clock, but advances by at most one expected interval from one backup to the next. The
-// expected interval is that of the backup schedule, or an estimate if there is no schedule. Retention measures ages in
-// steady time, and never reads the clock. So a jump of the clock or a long pause adds at most one interval to the age
-// of the existing backups.
+// Retention measures the ages of backups in steady time, so that a clock jump or a long pause does not expire them all
+// at once. Steady time follows the clock, but advances by at most one backup interval from one backup to the next. The
+// argument scheduled gives that interval. If it is 0, the interval is estimated.
 func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -41,8 +40,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns a map whose keys are the IDs of the backups to keep. The value is true if the segments (files of
-// changes) that follow the backup must be kept too.
+// keeps returns the backups to keep, as a map by backup ID. A value of true means that the segments after the backup
+// must be kept too. False means that only the backup itself is kept.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -63,9 +62,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep the newest rule.Last backups. Also keep every backup in the period of length rule.Within that ends at
-		// the newest backup. A restore to the start of that period needs the last backup before it, so keep that one
-		// too.
+		// Keep the newest rule.Last backups, and those that are less than rule.Within older than the newest one. Also
+		// keep the last backup before that period, because a restore to the start of the period needs it.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
@@ -78,9 +76,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Even if windowStart belongs to another [Line], "backup follow" may have added segments to l that are newer
-		// than windowStart. A restore of those segments needs a backup to start from, so keep l's last backup before
-		// windowStart.
+		// Segments that are newer than windowStart must stay restorable, even if they belong to a different [Line] than
+		// windowStart. If l has such segments, keep its last backup before windowStart, because a restore starts from a
+		// backup.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {
@@ -90,7 +88,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// The newest backup may come from a member that lagged. So also keep the backup that "restore latest" would use.
+	// The newest backup may come from a member that lagged, and "restore latest" may then choose an older backup. Keep
+	// that one too.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

@@ -108,8 +108,8 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 
 // OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// Points with equal revisions are ordered by time. If the member's clock is behind, the segment could sort
-	// before the previous point. A restore would then skip the segment and miss its lease changes.
+	// Backups and segments that end at the same revision are sorted by time. If the member's clock is behind, the new
+	// segment could sort before its predecessor. A restore would then skip the segment and miss its lease changes.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -19,7 +19,7 @@ type Verified struct {
 	Rows mvcc.Rows
 	// Hash is etcd's HashKV of the keys at Revision, without their history.
 	Hash uint32
-	// EqualsMember is true if the restored backup has the hash that the member reported.
+	// EqualsMember is true if the hash of the restored backup equals the hash that the member reported for the backup.
 	EqualsMember bool
 	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
 	// backup.
@@ -116,8 +116,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether c's backup, or any of its segments, is no longer in the catalog. This can happen
-// during a check, because readers of a bucket hold no lock that would keep a prune from running.
+// wasPruned reports whether c's backup, or any of its segments, is no longer in the catalog. In a bucket, readers hold
+// no lock, so a Prune can run during verification.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
@@ -135,9 +135,11 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds h to v.Damage, unless the hole is harmless. A [Hole] is harmless if a compaction caused it and there
-// is a later backup. The first segment after the hole shows the cause. If there is a later backup but the store cannot
-// deliver that segment, checkHole cannot decide, and returns an error.
+// checkHole adds h to v.Damage, unless the [Hole] is harmless: that is, a compaction caused it and a later backup
+// exists.
+//
+// To find the cause, checkHole reads the first segment after the hole. It returns an error if the verdict depends on
+// that segment and the store fails to deliver it.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

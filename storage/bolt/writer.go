@@ -139,7 +139,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: keys of %d bytes are too long for Reserve", maxKey)
 	}
-	// Each leaf has a header and wastes at most 1/maxWaste of its space. The last leaf wastes less than a page.
+	// Reserve the leaf pages. In each one, the header and up to 1/maxWaste of the space hold no rows. The last leaf may
+	// be almost empty.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
@@ -248,8 +249,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full. Move its last element to the next page, so that e is not the only element there. The full
-		// page still keeps at least minBranch elements.
+		// The page is full, so e starts a new page. A branch page needs at least minBranch elements, so move the full
+		// page's last element to the new page too.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -334,8 +335,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. If the allocated
-// pages would end before endPage, begin allocates all pages up to endPage.
+// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. If endPage is not 0, begin
+// allocates all pages up to endPage, even if fewer would be enough.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)

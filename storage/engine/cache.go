@@ -11,8 +11,8 @@ import (
 //   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
 //   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
-	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. It is
-	// not 0, because an empty cache would then stay empty and be useless.
+	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. Some
+	// growth is allowed, so that an empty cache can still cache blocks.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
@@ -37,7 +37,8 @@ type Cache struct {
 	memTables int64
 	// holders counts the calls of LimitGrowth that are not released yet.
 	holders int
-	// sizeBeforeHold is the cache's size when holders last rose from 0 to 1.
+	// sizeBeforeHold is the cache's size just before LimitGrowth took effect. The cache shrinks back to this size when
+	// the last caller releases the limit.
 	sizeBeforeHold int64
 	// unreserve releases the space that limitLocked last reserved to shrink the cache.
 	unreserve func()
@@ -83,7 +84,7 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			c.shrinkLocked(c.sizeBeforeHold) // Otherwise successive full scans would fill the cache.
+			c.shrinkLocked(c.sizeBeforeHold) // Undo the growth, or repeated full scans would fill the cache.
 			c.misses = c.blocks.Metrics().Misses
 		}
 	})

@@ -17,14 +17,15 @@ import (
 // already open.
 type DB struct {
 	pebble *pebble.DB
-	// packed is Config.Packed.
+	// packed is a copy of Config.Packed.
 	packed bool
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint, which both take the read lock. No other
 	// lock is taken under replaceMu.
 	replaceMu sync.RWMutex
-	// replaceState gets a new pointer whenever a Replace begins or ends, and is never nil. Readers compare the pointer
-	// before and after they open a view, which is cheaper than a lock.
+	// replaceState describes the running Replace, if any. It is never nil, and the pointer changes whenever a Replace
+	// begins or ends. To detect a concurrent Replace without a lock, a reader loads the pointer before and after it
+	// opens a view.
 	replaceState atomic.Pointer[replacement]
 }
 

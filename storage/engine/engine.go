@@ -54,15 +54,15 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// If the values of a key range are spread over more than this many blob files, rewrite the values. The function
-	// Open raises the limit if the memtables are small.
+	// Rewrite the values of a key range once they are spread over more than this many blob files. Open raises this
+	// limit if the memtables are small.
 	//
-	// Under sustained puts of 1 KiB, a limit of 20 would double the database's CPU time. It would not make lists any
-	// faster, because each blob file is in key order.
+	// A lower limit does not speed up lists, because each blob file is sorted by key. A limit of 20 doubles the
+	// database's CPU time under sustained puts of 1 KiB.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
-	// Leave young blob files alone. The next MVCC compaction is only minutes away, and may free most of their values.
+	// Do not rewrite new blob files. The next MVCC compaction comes within minutes, and may free most of their values.
 	RewriteMinimumAge: 5 * time.Minute,
 }
 

@@ -30,12 +30,12 @@ type failStop struct {
 	openErr chan error
 	// opening is set while Open runs.
 	opening atomic.Bool
-	// mu is held while a failure is reported, so that the field "opening" cannot change meanwhile. No other lock is
-	// taken while mu is held.
+	// mu is held while a failure is reported, so that Open cannot finish at the same time. No other lock is taken while
+	// mu is held.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
-	// aborted is set by abort.
+	// aborted is set after an error that Pebble treats as fatal. From then on, no files are deleted (see abort).
 	aborted atomic.Bool
 }
 

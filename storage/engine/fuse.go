@@ -46,7 +46,7 @@ func (f *Fuse) Do(fn func() error) error {
 		return err
 	}
 	done := make(chan error, 1)
-	// Run fn on a new goroutine. A failed database may block its caller or call runtime.Goexit.
+	// Run fn on a new goroutine, because a call into a failed database may block forever or call runtime.Goexit.
 	go func() {
 		err := errors.New("engine: the database has failed")
 		defer func() {

@@ -19,17 +19,17 @@ import (
 // These are the tags of an edit's fields, as Pebble 2.1.7 writes them (internal/manifest/version_edit.go). Numbers are
 // varints. A string is preceded by its length.
 const (
-	tagComparer       = 1   // string
+	tagComparer       = 1   // name of the key comparer (a string)
 	tagLog            = 2   // number of the oldest write-ahead log that is needed
-	tagNextFile       = 3   // number
+	tagNextFile       = 3   // next unused file number
 	tagLastSequence   = 4   // sequence number
-	tagDeletedTable   = 6   // level, number
-	tagNewTable       = 100 // level, number, size, least key, greatest key, least and greatest sequence number
+	tagDeletedTable   = 6   // LSM level, file number
+	tagNewTable       = 100 // LSM level, file number, size, first and last key, lowest and highest sequence number
 	tagNewTableFields = 103 // like tagNewTable, followed by tagged fields up to tableEnd
 	tagNewBacking     = 105 // file number and size of a file that backs virtual tables
-	tagDeletedBacking = 106 // number
-	tagNewBlob        = 107 // id, number, size, size of the values, time
-	tagDeletedBlob    = 108 // id, number
+	tagDeletedBacking = 106 // file number
+	tagNewBlob        = 107 // blob file ID, file number, size, size of the values, time
+	tagDeletedBlob    = 108 // blob file ID, file number
 
 	tableEnd    = 1
 	tableMarked = 2  // string
@@ -48,9 +48,9 @@ type listing struct {
 	comparer []byte
 	// numbers holds the newest values of tagLog, tagNextFile and tagLastSequence, indexed by tag.
 	numbers  [tagLastSequence + 1]uint64
-	tables   map[uint64]tableField // by number
+	tables   map[uint64]tableField // by file number
 	backings map[uint64]uint64     // the size of each backing file, by file number
-	blobs    map[uint64]blobField  // by id
+	blobs    map[uint64]blobField  // by blob file ID
 }
 
 // edit holds the files that one manifest record adds and deletes. Its byte slices are valid only until the next record
@@ -200,7 +200,7 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		if have.number == b.number { // If the numbers differ, another file has replaced this blob file.
+		if have.number == b.number { // A different file number means that this edit has replaced the blob file.
 			delete(l.blobs, b.id)
 		}
 	}

@@ -10,10 +10,10 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size above which Pebble may replace its manifest with a new one. A manifest can grow larger,
-	// because Pebble keeps it until it records at least as many changes as the database has files.
+	// manifestBytes is the size above which Pebble may start a new manifest. It is not a hard limit: Pebble also waits
+	// until the manifest has recorded as many changes as the database has files.
 	//
-	// The limit is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
+	// The value is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
 	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
 	// longManifest is the size at or above which Open shortens a manifest (see shortManifest). Earlier releases

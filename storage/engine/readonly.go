@@ -25,7 +25,7 @@ type ReadConfig struct {
 	// required.
 	Fatal func(err error)
 
-	longManifest int64 // as in Config
+	longManifest int64 // see Config.longManifest
 }
 
 // OpenReadOnly opens a database that no other process has open, and changes nothing. It replays the

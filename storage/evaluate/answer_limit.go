@@ -27,7 +27,8 @@ func MaxAnswer(ctx context.Context) int {
 
 type repeatKey struct{}
 
-// WithRepeat marks a read as a repeat of an earlier attempt, so that caches do not record two misses for one request.
+// WithRepeat returns a context that marks a read as a retry. Caches check the mark, so that they do not count two
+// misses for one request.
 func WithRepeat(ctx context.Context) context.Context {
 	return context.WithValue(ctx, repeatKey{}, true)
 }

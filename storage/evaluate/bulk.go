@@ -31,7 +31,8 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// Selected holds the count and its revision, At. At is 0 until the keys have been counted.
+	// Selected holds the number of keys, and the revision at which they were counted. Selected.At is 0 until they have
+	// been counted.
 	mvcc.Selected
 	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int
@@ -49,7 +50,7 @@ type selectionID struct {
 	group mvcc.GroupID
 	lease int64
 	start string
-	// end is "\x00" for a span without an upper bound. No bounded span has this end.
+	// end is the span's end key, or "\x00" if the span has no upper bound.
 	end string
 }
 
@@ -119,9 +120,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan calls ctx.Err periodically,
-	// and boundedContext aborts it after this many calls. A limit on the keys found would not be enough, because the
-	// scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the scan that finds the keys to delete: boundedContext aborts the scan after this many of
+	// its periodic calls of ctx.Err. Limiting the number of keys found would not bound the work, because the scan may
+	// skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -171,8 +172,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst returns an [*UncountedError] if the keys of any DeleteRange in the transaction must be counted before the
-// transaction can run. The one error covers all such ranges.
+// countFirst checks whether the transaction has DeleteRanges whose keys must be counted before it can run. If so, it
+// returns a single [*UncountedError] for all of them.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -258,9 +259,9 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount fills in c's key count without scanning all the keys. It starts from the count of an earlier attempt at the
-// request, and adjusts it for the changes made since. ok is false if there is no such count, or if it cannot be brought
-// up to date. The keys must then be counted from scratch.
+// recount fills in c's key count without scanning all the keys. It takes the count that was made for an earlier attempt
+// of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be updated, ok is false
+// and the caller must count the keys again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -329,8 +330,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete deletes the version of key whose mod revision is mod. readHead
-// must return that version's metadata. It is called only if the result depends on the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete covers the version of key that has the given mod revision. It
+// calls readHead for that version's metadata only if it needs to know the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

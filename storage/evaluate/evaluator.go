@@ -23,7 +23,7 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g has joined the lease, which allows g to attach keys to it.
+	// Joined reports whether the core group has recorded that group g may attach keys to the lease.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
@@ -39,12 +39,12 @@ type Config struct {
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
-	// Compacted is nil, the state's compacted revision is used.
+	// Compacted returns the revision of the last compaction in the core group's applied log entries. If Compacted is
+	// nil, the state's compacted revision is used.
 	//
-	// NB: a compaction takes effect only some time after its log entry is applied. Compacted must return the new
-	// revision as soon as the entry is applied. Otherwise a second compaction at a lower revision could be logged, and
-	// no replica could apply it.
+	// NB: Compacted must return the new revision as soon as the entry is applied, although the compaction itself takes
+	// effect later. Otherwise the evaluator could accept a second compaction at a lower revision, which no replica
+	// could apply.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -136,8 +136,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Empty the cache of key metadata instead of updating it. If the entry has many keys, adding them would evict
-		// everything else. If it has a bulk delete, the cached metadata may be stale.
+		// Clear the cache of key metadata instead of updating it. The keys of a large log entry would evict everything
+		// else anyway, and a bulk delete may have removed keys that are cached.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -171,8 +171,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group other than core must join a lease before it attaches keys to it (see [Leases.Joined]). Joining
-		// requires a [MultiGroup]. A joined lease is known to exist, so there is no need to call leaseExists.
+		// A group other than core may attach keys to a lease only after core has recorded this (see [Leases.Joined]).
+		// Only a [MultiGroup] can write that record. If the record exists, so does the lease.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}

@@ -15,7 +15,8 @@ const headOverhead = 96
 // The Evaluator keeps the cache up to date with the writes that it evaluates. Any write to the group that bypasses the
 // Evaluator is followed by Evaluator.Reset.
 type heads struct {
-	// The cache has two generations. When the young generation is full, it replaces the old one.
+	// New entries go into the map young. When that map is full, it becomes the map old, whose previous entries are
+	// dropped.
 	young, old map[string]headOrNone
 	bytes      int
 }

@@ -26,7 +26,8 @@ var (
 //
 // Revisions that already exist are skipped, so it is safe to resend them, even in different batches.
 type Mirror struct {
-	// After is the revision that precedes Revisions. The source has no changes between After and Revisions[0].
+	// After is the source's revision just before the first element of Revisions. The source has no changes between the
+	// two.
 	After int64
 	// Grants lists the leases to create. A lease that already exists gets the new TTL.
 	Grants []LeaseGrant
@@ -39,7 +40,7 @@ type Mirror struct {
 	Compact int64
 }
 
-// MirrorRevision is one revision of the source. If it has no changes, it only advances the revision.
+// MirrorRevision is one revision of the source cluster. If it has no changes, it only advances this cluster's revision.
 type MirrorRevision struct {
 	Revision int64
 	Changes  []MirrorChange
@@ -196,8 +197,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves the revision of a [Mirror]'s first change, if any, and the Mirror's final revision.
-// A reserved revision is not published until it is applied.
+// reserveMirroredRevisions reserves two revisions for a [Mirror]: that of its first change, if it has one, and its last
+// revision. This keeps the Mirror's revisions from being published before it is applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

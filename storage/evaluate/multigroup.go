@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease's ID to the groups, other than core, that may attach keys to the lease. It holds only the
-	// leases for which this batch has changed that list. For those leases, it overrides Leases.Groups.
+	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps a lease's ID to the
+	// groups, other than core, that may attach keys to the lease.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,8 +58,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: start from the revision that clients can see, not from c.base. c.base may be higher, but only because of
-		// changes in groups outside this batch.
+		// NB: start from the newest revision that clients can see. c.base may be higher, but the additional revisions
+		// change only groups that this batch does not touch.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()
@@ -150,7 +150,7 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// advanceRevision implements scope. It records a revision that has no changes. The core group stores such revisions.
+// advanceRevision implements scope. It records an empty revision, one that changes no key, in the core group's effects.
 func (c *MultiGroup) advanceRevision(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
 
 // join records in the core group that group g may hold keys of the given lease. It does nothing if that is already

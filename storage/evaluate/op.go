@@ -25,7 +25,7 @@ const (
 // SortOrder is the direction of a Range's sort.
 type SortOrder int8
 
-// The sort orders, numbered as in etcd. As in etcd, SortNone sorts in ascending order of the target.
+// The sort orders, numbered as in etcd. SortNone has the same effect as SortAscend, as in etcd.
 const (
 	SortNone SortOrder = iota
 	SortAscend

@@ -204,7 +204,8 @@ func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, e
 	return &mergedCursor{w: w, base: base, over: over}, nil
 }
 
-// The working state caches no counts, because counts are valid only at applied revisions.
+// knownCount and noteCount do nothing here. A cached key count is valid only at an applied revision, and the working
+// state includes unapplied changes.
 func (w *workingState) knownCount(mvcc.Span) (int64, bool) { return 0, false }
 func (w *workingState) noteCount(mvcc.Span, int64)         {}
 

@@ -39,7 +39,7 @@ func (c *chain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCre
 func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credentials.Value, error) {
 	value, err := c.find(cc)
 	if err != nil && c.last.Expiration.After(c.clock.Now()) {
-		return c.last, nil // The old credentials are still valid. The next request tries to renew them again.
+		return c.last, nil // The renewal failed, but the old credentials are still valid. The next request tries again.
 	}
 	c.last = value
 	return value, err

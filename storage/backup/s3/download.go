@@ -51,8 +51,8 @@ func (d *download) request() error {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// A credentials file is missing. Do not wrap err: the caller would take fs.ErrNotExist to mean that the
-			// object is missing.
+			// The missing file is a credentials file, not the object. Drop fs.ErrNotExist from the error chain, so that
+			// the caller does not confuse the two.
 			return errors.New(err.Error())
 		}
 		return err

@@ -77,7 +77,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 			case <-ctx.Done():
 				return
 			case <-ticker.C():
-				_ = l.write(ctx) // If the writes keep failing, l.Err reports it.
+				_ = l.write(ctx) // Ignore the error. If renewals keep failing, the lock expires and l.Err reports that.
 			}
 		}
 	})
@@ -129,18 +129,19 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The date of our own lock serves as the current time. Another lock has expired if both conditions hold:
-		//   - Its date differs from ours by more than lockLife, in either direction. A date in the future
-		//     means that the bucket's clock was set back.
-		//   - It has not been rewritten since firstListing. This protects a live lock if our date is stale,
-		//     which happens if this process was frozen after it wrote its lock.
+		// The timestamp of our own lock stands in for the bucket's current time. Another lock has expired if both
+		// conditions hold:
+		//   - The two timestamps differ by more than lockLife. The other lock's timestamp can be the later one,
+		//     if the bucket's clock was set back.
+		//   - The other lock has not been rewritten since firstListing. This check is needed because our own
+		//     timestamp is out of date if this process froze after it wrote its lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
 			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)
 		}
 	}
-	_ = l.b.Remove(ctx, expired) // An expired lock that remains is harmless.
+	_ = l.b.Remove(ctx, expired) // Ignore the error: a leftover expired lock blocks no process.
 	return nil
 }
 
