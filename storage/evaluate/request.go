@@ -42,7 +42,7 @@ type request struct {
 	// ops lists the operations that a transaction runs, including those of nested transactions. It is set only if the
 	// transaction may need an [mvcc.BulkDelete].
 	ops []Op
-	// counts caches the key counts that recount has brought up to date.
+	// counts caches the results of request.recount: how many keys each of the request's bulk deletes selects.
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
@@ -57,7 +57,7 @@ type request struct {
 	compact int64
 	// table names the table of records that the request changes, if any.
 	table string
-	// version is that table's new version.
+	// version is the new version of the table of records that the request changes.
 	version int64
 }
 
@@ -110,8 +110,9 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report the revision before the transaction's. Another
-		// group may have taken that revision, but clients can see it whenever they can see r.main.
+		// This op ran before the transaction's first change, so it reports the revision just before r.main. That
+		// revision may belong to a write in another group. It is still safe to report, because it becomes visible to
+		// clients no later than r.main.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {
@@ -161,7 +162,8 @@ func (c *change) encode(e *mvcc.Effects) {
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if r.s.yielding {
-			return // Do not recover a panic in Config.Meanwhile: it came from raft.
+			// The panic came from Config.Meanwhile, which runs raft, and not from the request. Do not recover from it.
+			return
 		}
 		if cause := recover(); cause != nil {
 			if r.s.cfg.Panicked != nil {
@@ -219,7 +221,9 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			s.scope.grow(r.size) // Not worth it for one change: grow zeroes memory, append does not.
+			// Preallocate only for several changes. For a single change append is cheaper, because grow zeroes the
+			// memory.
+			s.scope.grow(r.size)
 		}
 	}
 	for i := range r.changes {

@@ -134,7 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		kvs, err := []*mvccpb.KeyValue(nil), errMany // On a retry, skip the scan: there are too many keys.
+		// If this is a retry, an earlier attempt has found too many keys. Keep errMany, and do not scan again.
+		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
 		}
@@ -205,9 +206,11 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only applied changes, so it must wait for the changes in flight at or below
-	// that revision. It is enough to check r.s: the changes in flight of any other [Evaluator] or [MultiGroup] have
-	// revisions above r.head, and the read's revision is at most r.head.
+	// A read at an explicit revision sees only applied changes. So it must wait if a change at or below that revision
+	// is still in flight.
+	//
+	// Only this stage can have such a change. The read's revision is at most r.head, and the changes in flight in any
+	// other [Evaluator] or [MultiGroup] are above r.head.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -254,9 +257,9 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g whose MinMod and MinCreate filters let through the keys that this request has written.
-// These keys still carry the provisional revision r.main, and their final revision can be higher.
-// [deferredFilter.finish] applies the original filters once that revision is known.
+// loosen returns a copy of g with MinMod and MinCreate lowered, so that they do not exclude the keys that this request
+// has written. Those keys still have the provisional revision r.main, which may be lower than their final revision.
+// [deferredFilter.finish] applies the original filters once the final revision is known.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)

@@ -133,7 +133,8 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	a.failed = true // Assume failure: if a commit fails, a.do may end this goroutine.
+	// Set the flag in advance, because a.do may never return: a failed write to the state can terminate this goroutine.
+	a.failed = true
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
 		a.g.cfg.Fatal(fmt.Errorf("group: cannot apply raft entries or a snapshot: %w", err))
@@ -171,7 +172,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			break // A long entry or a fence must start a batch; see Line.Applied.
+			// Leave this entry for the next batch. A long entry or a fence must be the first of its batch (see
+			// mvcc.Store.IsLong and Line.Applied).
+			break
 		}
 		if err := a.add(batch, entries[n], &note, &configured); err != nil {
 			batch.Drop()
@@ -202,9 +205,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only after their effects are readable. A request that changes nothing is
-	// answered as soon as the entries ahead of it leave a.flight, and its answer may reflect their effects. A client
-	// that has received such an answer must also see those effects in its next read.
+	// Remove the entries from a.flight only after their effects are readable. Removing an entry also answers the
+	// requests that were evaluated after it and changed nothing, and their answers may reflect its effects. A client's
+	// next read must then see those effects too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -236,8 +239,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether an entry may be so large that it must be the first of its batch (see [mvcc.Store.IsLong]).
-// The last piece of a split entry always counts as large.
+// isLong reports whether an entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). It is always
+// true for the last piece of a split entry.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

@@ -155,7 +155,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	// member's stored description), so keep the existing row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
-		// NB: the row of a removed member is emptied, not deleted.
+		// NB: a removed member keeps its row in the member table, but the row becomes empty.
 		if cc.GetType() == raftpb.ConfChangeRemoveNode {
 			row = nil
 		}
@@ -208,20 +208,20 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether member id is the group's only voter, and this replica has been removed from the group.
+// isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter.
 //
-// If so, this replica votes for that member without comparing logs. This is safe, because the member has all of this
-// replica's committed entries on disk. It is also necessary: the member needs the vote until it learns that the removal
-// is committed. A removed replica never campaigns, so a refusal would leave the group without a leader forever
-// (testdata/last-voter.txt).
+// If so, this replica votes for that member without comparing logs. The member needs this vote as long as it does not
+// know that the removal is committed. Without the vote the group would never have a leader again, because a removed
+// replica does not campaign (testdata/last-voter.txt). The vote is safe, because the member has all of this replica's
+// committed entries on disk.
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// r is stale if the log holds an unapplied configuration change, as it can on a joining member. So search the log
-	// for such a change. The search sees only written entries, so return false while writes are pending. The candidate
-	// will ask for the vote again.
+	// The configuration r is out of date if the log holds an unapplied configuration change, as it can on a joining
+	// member. The search below looks for such a change, but sees only entries that are on disk. So return false while
+	// writes are pending. The candidate will ask for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

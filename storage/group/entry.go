@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. Each comes from a different 8-byte word, so the input
-	// must be at least worthSampling bytes long.
+	// sampled is the number of bytes that looksRandom examines. It takes at most one byte from each 8-byte word, so it
+	// needs an input of at least worthSampling bytes.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -114,7 +114,9 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		counts[data[i*step&^7+i%8]]++ // Sample every offset within an 8-byte word, in case data holds integers.
+		// Vary the offset within the 8-byte word. If data is an array of integers, a fixed offset would always hit the
+		// same byte of each integer.
+		counts[data[i*step&^7+i%8]]++
 	}
 	// For random bytes, the sum of the squared counts is close to this constant. For text it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
@@ -125,7 +127,8 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress decodes S2 data. It has no size limit, because rejecting a committed entry would make every restart fail.
+// decompress decodes S2 data. It has no size limit: if it rejected a committed entry, the member would fail on that
+// entry again at every restart.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {

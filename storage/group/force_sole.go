@@ -154,7 +154,8 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 	l.mu.Lock()
 	applied := store.Applied().Index
 	lower, upper := applied+1, l.last+1
-	err = l.checkAppliedLocked(applied) // MakeSole must not append entries at or below the applied index.
+	// Check that the log reaches the applied index, so that the entries that MakeSole appends come after that index.
+	err = l.checkAppliedLocked(applied)
 	l.mu.Unlock()
 	if err != nil {
 		return nil, err

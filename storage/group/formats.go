@@ -32,9 +32,9 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats adds raft logs that are stored in files (storage/raftlog). A member's log files are never read
-	// by another member. So the founding members of a new cluster use log files from the start, regardless of the
-	// cluster's format level.
+	// LogFileFormats adds raft logs that are stored in files (storage/raftlog). The initial members of a new cluster
+	// use log files from the start, whatever the cluster's format level. That is safe, because no member reads another
+	// member's log files.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the newest level that this binary reads.

@@ -52,11 +52,11 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages. The limit is needed because all
-	// groups share one send queue per member, and a full queue drops messages (storage/peer).
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. All groups share
+	// one send queue per member, and a full queue drops messages (storage/peer).
 	//
-	// A leader can give raft a short placeholder instead of a long entry (see placeholder.go). Only the placeholder's
-	// size then counts toward this limit.
+	// NB: for an entry that was proposed as a placeholder (see placeholder.go), raft counts only the placeholder's
+	// size.
 	maxInflightBytes = 16 << 20
 )
 
@@ -153,7 +153,7 @@ type Group struct {
 	stopped chan struct{}
 	once    sync.Once
 
-	// The loop owns the fields from here to Group.unlogged.
+	// The fields from here through Group.unlogged are accessed only by the group's loop.
 
 	// appending counts the unfinished log appends that carry entries.
 	appending int
@@ -191,7 +191,8 @@ type Group struct {
 	// kept is the length of the queue after dropAbandoned last scanned it. dropAbandoned scans again once the queue is
 	// twice that long, or after a tick, which resets kept to 0.
 	kept int
-	// unconfirmed holds the requests that wait for Core.ConfirmLeadership. failAll answers them if the loop ends first.
+	// unconfirmed holds the requests that changed nothing, and wait for Core.ConfirmLeadership before they are
+	// answered. If the loop ends first, Group.failAll fails them.
 	unconfirmed map[*unconfirmed]struct{}
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
@@ -256,7 +257,8 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	g.unwritten = cfg.Log.hard // Raft never asks us to write its initial hard state.
+	// Raft assumes that its initial hard state is already on disk, so write it with the next entries.
+	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
 	cfg.Log.setRaftApplied(applied.Index)
@@ -273,7 +275,7 @@ func Open(cfg Config) (*Group, error) {
 		MaxInflightBytes:         maxInflightBytes,
 		CheckQuorum:              true,
 		PreVote:                  true,
-		// Without this option, a leader that is no longer a voter would still confirm its own leadership.
+		// Without this option, a leader that has been removed from the voters would keep confirming that it leads.
 		StepDownOnRemoval: true,
 		Logger:            raftLogger{cfg.Logger},
 	})
@@ -342,7 +344,8 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	defer func() { g.queue = append(g.queue, box.proposals...) }() // If the loop ends inside handle, failAll must find these requests.
+	// If the loop ends inside g.handle, box may still hold requests. Move them to the queue, where failAll finds them.
+	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
 		// A leader evaluates no requests until its log append finishes (see canEvaluate), so new requests need not wake
@@ -372,8 +375,8 @@ func (g *Group) isAlone() bool {
 // campaignAlone makes this replica the leader without waiting for an election timeout. It is called if the
 // replica is the only voter.
 func (g *Group) campaignAlone() {
-	// Raft refuses to campaign until all committed configuration changes are applied. After a restart some are often
-	// still unapplied, so noteApplied tries again later.
+	// Raft refuses to campaign until all committed configuration changes are applied. So wait while any committed
+	// entries are unapplied, as they often are after a restart. noteApplied calls campaignAlone again.
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -389,10 +392,10 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset g.kept, so that dropAbandoned scans the queue again. It otherwise waits for the queue's length to double,
-	// which cannot happen once the queue is more than half full.
+	// Force the next call of dropAbandoned to scan the queue. Normally it scans only after the queue has doubled in
+	// length, and a queue that is more than half full cannot double.
 	//
-	// NB: do not call dropAbandoned here. A tick may come while evaluateEntry walks the queue.
+	// NB: do not call dropAbandoned here, because tick can run while evaluateEntry iterates over the queue.
 	g.kept = 0
 	if g.seq.epoch == 0 {
 		return
@@ -407,8 +410,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle box.applied before box.calls. A goroutine may see that a batch is applied, and then post a call that
-	// relies on this. So by the time the call runs, the loop must also know that the batch is applied.
+	// Handle box.applied before box.calls. Another goroutine may post a call after seeing that a batch is applied. That
+	// call expects the loop's state to reflect the batch already.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -444,9 +447,12 @@ func (g *Group) stored(m *raftpb.Message) {
 func (g *Group) step(m *raftpb.Message) {
 	switch {
 	case m.GetType() == raftpb.MsgTransferLeader && g.role == raft.StateLeader && !g.isNearlyCaughtUp(m.GetFrom()):
-		return // The transferee lags. Writes would stall until it caught up.
+		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
+		return
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		return // This replica lags. As leader, it would give up the leadership at once.
+		// Refuse the leadership transfer, because this member lags in other groups and would hand the leadership on at
+		// once.
+		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
 		// This replica was removed from the group, but the only remaining voter still needs its vote. Raft refuses a
 		// candidate whose log is behind, so rewrite the request to make the candidate's log look newer. Raft still
@@ -521,8 +527,9 @@ func (g *Group) handleOne(rd raft.Ready) {
 				// This replica lags, so let another one win the election: do not send this replica's pre-vote request.
 				// It still votes for others.
 			case m.GetType() == raftpb.MsgVote:
-				// Ask for votes only once the new term is durable; raft does not wait for that. Otherwise this replica
-				// could win by the others' votes alone, crash, and lead the same term again (TestTermIsLedOnce).
+				// Hold back vote requests until the new term is durable, although raft would send them at once.
+				// Otherwise this replica could win the election, lose the term in a crash, and then lead the same term
+				// a second time (TestTermIsLedOnce).
 				voteRequests = append(voteRequests, m)
 			default:
 				out = append(out, m)
@@ -555,10 +562,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). They require that a restarted member
-	// knows every configuration change in its log to be committed, except perhaps the latest. This holds because a
-	// leader proposes a change only after the previous one has committed. So each change is written together with a
-	// commit index that covers the previous change.
+	// It is safe to delay writing the commit index (docs/protocol.md, 8). For elections to be safe, a restarted
+	// member's commit index must cover all configuration changes in its log except the latest. It does: a leader
+	// proposes a change only after the previous one has committed, so each change is written together with a commit
+	// index that covers the previous one.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -578,7 +585,8 @@ func (g *Group) log(m *raftpb.Message) {
 	// until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		g.writing++ // g.written undoes this, unless the write fails.
+		// g.written decrements the counter once the write has succeeded.
+		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
 		}
@@ -742,8 +750,8 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 			return err
 		}
 	}
-	// Flush the state before creating the log. The log starts after the state's applied index, so if a crash lost the
-	// state, the log could not rebuild it.
+	// Flush the state before creating the log. The log will not contain the entries that produced the initial state, so
+	// that state could not be rebuilt after a crash.
 	if err := flushState(); err != nil {
 		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}

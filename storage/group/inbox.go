@@ -37,8 +37,8 @@ type appliedNote struct {
 	epoch uint64
 	// own is the number of local entries in the batch.
 	own int
-	// evaluated is the number of local entries in the batch that the group's evaluator produced. An entry that was
-	// split into several raft entries (see pieces.go) is counted once, with its last piece.
+	// evaluated counts the batch's local entries (see the epoch field) that came from the group's evaluator. An entry
+	// that was split into pieces counts only in the batch that has its last piece.
 	evaluated int
 	// calls holds the callbacks of the batch's local entries. The loop runs them if the epoch is still current.
 	calls []appliedCall

@@ -110,10 +110,11 @@ func (f *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes and returns the oldest entry in flight if a restored snapshot already contains it.
+// takeUpTo is called after a snapshot is restored. If the snapshot already contains the oldest entry in flight,
+// takeUpTo removes that entry from the queue and returns it.
 //
-// The snapshot contains the entries of the given epoch up to and including the given number. If entry number+1 was
-// split into pieces, the snapshot also contains that entry's first stagedPieces pieces.
+// The arguments describe the snapshot: it contains the epoch's entries up to and including number, and the first
+// stagedPieces pieces of the next entry.
 func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

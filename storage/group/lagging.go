@@ -21,7 +21,8 @@ func (g *Group) isNearlyCaughtUp(id uint64) bool {
 	}
 	has := pr.Match
 	if has == 0 {
-		has = pr.Next - 1 // The replica has not answered yet, so raft assumes that it is up to date.
+		// The replica has not acknowledged any entry yet, so use raft's guess of its position.
+		has = pr.Next - 1
 	}
 	first, _ := g.cfg.Log.FirstIndex()
 	last, _ := g.cfg.Log.LastIndex()
@@ -34,11 +35,11 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just rejected a candidate for having an outdated log. The
-// argument is the candidate's term.
+// maybeCampaignInstead starts an election if this replica has just rejected a candidate whose log is out of date. term
+// is the candidate's term.
 //
-// The candidate may be the sequencer, which skips the pre-vote when a group's leader is gone (RequestLeadership). If
-// the sequencer loses and no other replica campaigns, the group stays leaderless for another election timeout.
+// Such a candidate may be the sequencer's replica, which campaigns without a pre-vote when the group's leader is gone
+// (see RequestLeadership). If it loses, the group would otherwise have no leader for another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -128,8 +128,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state's term to at least the term of the entry just before the log's first. Raft assumes that the
-	// hard state already holds that term, and never asks to write it.
+	// The log starts after an entry of term stored.Begins.Term. Make sure that the hard state's term is not lower. Raft
+	// assumes that this term is already stored, so it would never ask to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -187,11 +187,10 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that is known to be committed. It starts from index, which must be
-// committed, and raises it if the log's entries prove that a later index is committed.
+// knownCommitted returns the highest index that the log's entries prove to be committed, or the given index if that is
+// higher. Older releases did not write the commit index together with the entries, so it has to be inferred.
 //
-// Older versions of this program did not write the commit index with the entries, so the commit index of their logs has
-// to be inferred.
+// REQUIRES: index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -429,10 +428,10 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries returns the first index in [lo, hi) whose entry is in memory, or hi if there is none.
+// tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each one to the callback, until the
+// callback returns true. If any entry of the range is not cached, it passes none.
 //
-// If all entries of the range are in memory, tailEntries also calls stop for each one, until stop returns true.
-// Otherwise it does not call stop.
+// It returns the index of the first cached entry in the range, or hi if there is none.
 func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -49,8 +49,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The store was restored from a snapshot, so the log must have been bootstrapped before (see BeginEmpty). If it is
-	// not, the replica has lost its log, and with it the record of its vote. Restarting the log would hide that loss.
+	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not bootstrapped
+	// now, the replica has lost its log, including its vote. Do not hide that loss by starting a new log.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -82,8 +82,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart blocks truncation until the log has restarted at a snapshot's index. Otherwise a late truncation could
-// move the log's new start backwards.
+// beginRestart disables truncation until the log has been reset to begin after a snapshot. Otherwise a truncation that
+// was requested earlier could move the start of the log back to before the snapshot.
 func (l *Log) beginRestart() {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()

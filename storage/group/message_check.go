@@ -37,7 +37,8 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		return errLocalMessage // Only a leader calls ReadIndex, so raft never sends these.
+		// Only a follower that calls ReadIndex causes these messages, and this package calls it only on the leader.
+		return errLocalMessage
 	}
 	return nil
 }

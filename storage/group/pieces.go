@@ -25,9 +25,8 @@ const (
 	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
 	// in memory until the request is applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes is the limit on one request's changes while the cluster's format level (see [Formats]) does not
-	// allow entries to be split. It is lower than maxChangeBytes because an unsplit entry must fit in one message
-	// between members.
+	// maxWholeBytes replaces maxChangeBytes as the limit on one request's changes while the cluster's format level is
+	// below PieceFormats. Entries cannot be split at those levels, so each must fit in one message between members.
 	maxWholeBytes = 48 << 20
 )
 
@@ -86,8 +85,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It accepts an entry of any size. The entry is already committed, so
-// rejecting it would make every restart fail.
+// joinPieces reassembles an entry from its pieces. It has no size limit, because the entry is already committed: if it
+// were rejected, the member would fail on it again at every restart.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

@@ -22,11 +22,11 @@ const (
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// NB: only a leader may use placeholders. A follower would forward the placeholder instead of the data.
-	//
-	// Also limit the total size of the data behind the placeholders in one Ready. Raft counts only the short
-	// placeholders toward its message size limit, so it could put all of them in one message. That message would be too
-	// large once the real data replaces them.
+	// Propose the real data instead of a placeholder in these cases:
+	//   - The entry is small.
+	//   - The data behind this Ready's placeholders would exceed maxMessageBytes. Raft sees only the short
+	//     placeholders, so it could put them all in one message, which the real data would make too large.
+	//   - This replica is not the leader. It would forward the placeholder to the leader, without the data.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -56,8 +56,9 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// Replace the placeholders in messages too. If a newer leader has overwritten an entry, rd.Entries no longer
-	// contains it. But a message can still carry that entry, and other replicas may still accept it.
+	// Outgoing messages can hold placeholders that are not in rd.Entries. This happens if a newer leader has
+	// overwritten an entry after raft put it in a message. The receiver may still accept that entry, so it needs the
+	// real data.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries()) // Usually the same entries as rd.Entries.

@@ -26,11 +26,11 @@ type seqState struct {
 	// queueFirst lets queued requests run before the next [Group.Hold] pauses evaluation, so that a series of holds
 	// cannot starve them. [Group.Release] sets it.
 	queueFirst bool
-	// drain is set while evaluation is paused until no entry is in flight.
+	// drain pauses evaluation until all entries in flight are applied.
 	drain bool
 	// lead and term are raft's leader and term at the time when the entries in flight were last proposed.
 	lead, term uint64
-	// quiet counts the ticks since an entry in flight was last applied.
+	// quiet counts the ticks during which none of the entries in flight has been applied.
 	quiet int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
@@ -138,12 +138,11 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes the members store a recent commit index. It proposes an empty entry, because a member stores
-// its commit index when it appends an entry. The stored index is at least this replica's applied index at the time of
-// the call.
+// SpreadCommitIndex makes the members store a commit index that is at least this replica's current applied index. It
+// does so by proposing an empty entry, because a member stores its commit index whenever it appends an entry.
 //
-// The group's loop calls onApplied once the entry is applied, unless the sequencer's epoch ends first.
-// SpreadCommitIndex does nothing before [Group.Begin] is called.
+// The group's loop calls onApplied once that entry is applied, unless the epoch ends first. SpreadCommitIndex does
+// nothing before [Group.Begin] is called.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -153,9 +152,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if this entry's term is not appliedTerm, because the entry may have come with a stale commit
-			// index. A new leader's commit index can be stale until it commits an entry of its own term. Only the
-			// leader of appliedTerm is known to have done so before the call.
+			// Try again if the entry was appended by a leader of a later term than appliedTerm. Until a new leader
+			// commits an entry of its own term, its commit index can be out of date. So the members may have stored a
+			// commit index that is too low.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -231,8 +230,9 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the entries in flight when this replica is not the raft leader, and so must forward them. The
-	// leader does not use this limit: it waits for its previous log append to finish (see canEvaluate).
+	// maxForwarded limits the entries in flight on a replica that is not the raft leader, and so forwards its entries.
+	// A leader needs no such limit, because it evaluates nothing until its previous log append has finished (see
+	// canEvaluate).
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -291,8 +291,7 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the minimum size of a large request. evaluateEntry does not preallocate the full buffer for an entry
-// that holds a single large request.
+// largeRequest is the size from which evaluateEntry stops preallocating the buffer for an entry with a single request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -387,7 +386,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	// Confirm that this member still leads the core group. If it does not, a new sequencer may have acknowledged writes
 	// that these requests did not see.
 	//
-	// The commit of an entry in flight would not confirm this, because the entry can commit even after such writes.
+	// Waiting for an entry in flight to commit is no substitute: that entry can still commit after a new sequencer has
+	// acknowledged writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

@@ -14,8 +14,9 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue batches confirmations of leadership: all reads that arrive during one round share the next round (Ongaro,
-// "Consensus: Bridging Theory and Practice", 6.4). The group's loop owns the queue.
+// readQueue confirms leadership for reads in batches. One round of heartbeats runs at a time, and all reads that arrive
+// during it share the next round (Ongaro, "Consensus: Bridging Theory and Practice", 6.4). Only the group's loop uses
+// the queue.
 type readQueue struct {
 	waiting []*read
 	// asked holds the reads of the current round.
@@ -43,8 +44,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Start a new round only if none is in progress. A repeated ReadIndex request has the same round number and covers
-	// the same reads, so that a late answer to the first request still confirms them.
+	// Start a new round only if none is in progress. Otherwise repeat the current round's ReadIndex request, with the
+	// same number and the same reads. A late answer to the earlier request then still confirms those reads.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -10,7 +10,7 @@ import (
 
 // Rows holds the rows of a received snapshot until they replace the group's state.
 type Rows interface {
-	// Floor returns the revision up to which compaction may have deleted old versions from the rows.
+	// Floor returns the revision below which the rows may lack versions because of a compaction.
 	Floor() int64
 	// Commit durably replaces the group's state with the rows.
 	Commit() error
@@ -216,9 +216,12 @@ func (g *Group) TransferLeadership(to uint64) {
 // than that member.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
-		g.rn.ReportUnreachable(member) // A leader sends an unreachable member only one message at a time.
+		// This makes the raft leader send the member only one message at a time.
+		g.rn.ReportUnreachable(member)
 		if g.rn.BasicStatus().LeadTransferee == member {
-			g.rn.TransferLeader(g.cfg.Replica) // Transfer to self to abort: raft drops proposals during a transfer.
+			// Abort the transfer, because raft drops proposals while it lasts. A leader aborts by transferring to
+			// itself.
+			g.rn.TransferLeader(g.cfg.Replica)
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
 			return

@@ -26,9 +26,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader appends one batch of entries at a time, so the append that has just finished contains all requests
-	// proposed so far. A follower has only forwarded its entries to the leader, so it drops their traces without
-	// marking them.
+	// On a leader, all requests proposed so far are now durable, because a leader has only one append in progress at a
+	// time. A follower has only forwarded its entries to the leader, so it does not mark their traces.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

@@ -2,13 +2,12 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader
-// does not lose its leadership. It changes nothing that evaluation depends on.
+// yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader does not
+// lose its leadership. It changes nothing that evaluation depends on. The evaluator and Group.cut call it. It must not
+// be called from within handleReady.
 //
-// NB: if a write to the log fails, yieldToRaft does not return, and the loop ends. So at every call, each
-// unanswered request must be in exactly one of the places that Group.failAll searches.
-//
-// The evaluator and Group.cut call yieldToRaft. It must not be called from within handleReady.
+// NB: if a write to the log fails, the loop's goroutine exits inside yieldToRaft, and Group.failAll fails the
+// unanswered requests. So the caller must leave each such request in exactly one of the places that failAll searches.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {

@@ -26,11 +26,11 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row records an interval of revisions that the history covers. The history has missed no version that was
-// replaced in the interval. The row's key holds Interval.From. Its value holds Interval.To and Interval.Since.
+// A 'c' row records an interval of revisions that the history covers: every version that was replaced in the interval
+// has been copied to the history. The row's key holds Interval.From. Its value holds Interval.To and Interval.Since.
 //
-// A group's intervals are never adjacent. A gap means that versions were lost: the history was off or had failed, or
-// this member received a snapshot.
+// Adjacent intervals of a group are merged. A gap between two intervals means that versions were lost: the history was
+// off or had failed, or this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))

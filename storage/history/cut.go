@@ -31,7 +31,7 @@ type cut struct {
 	slot slot
 	// class selects the versions to delete. It is -1 for all classes.
 	class int
-	// keep is the approximate number of bytes to keep on disk.
+	// keep is the approximate size on disk, in bytes, of the slot's selected versions after the cut.
 	keep int64
 }
 
@@ -200,8 +200,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside a.do, because a function passed to a.do can outlive the call if a.do fails.
-		// findReplacing reads the member's state, so it must finish before forEachRow returns.
+		// Do not call findReplacing inside a.do. It reads the member's state, so it must finish before forEachRow
+		// returns. A function passed to a.do may keep running after a.do has failed.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}

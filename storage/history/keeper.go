@@ -35,7 +35,7 @@ type keeper struct {
 	lastMissing int64
 	// slot is the time period (see [slotSpan]) of the current batch.
 	slot slot
-	// minNextSlot is the lowest slot that a later batch may use.
+	// minNextSlot is the earliest time [slot] in which the next batch of versions may be stored.
 	minNextSlot slot
 	// nowSlot is the slot that was current when BeginRound was called.
 	nowSlot slot
@@ -82,9 +82,10 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has recorded no revision times, so file the versions under the current slot. This happens if
-			// the group has had no write since the cluster began to record times, for example after a restore. The
-			// versions may belong to an earlier slot, but ReadSince still finds them: it reads all later slots too.
+			// The group has recorded no revision times, so store the versions in the current slot. This happens if the
+			// group has had no write since the cluster began to record times, for example after a restore. The current
+			// slot may be too late for these versions. That is harmless, because ReadSince reads all slots from the
+			// requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -135,7 +136,9 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		g, r := k.group, k.run.run // Pass copies: after a fatal error, a.add may keep running after a.do returns.
+		// Give a.add copies of the keeper's fields, because it may still be running after a.do has returned a fatal
+		// error.
+		g, r := k.group, k.run.run
 		k.err = a.do(func() error { return a.add(g, i, &r) })
 	}
 	if k.err == nil {

@@ -70,7 +70,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	other := c.byName[Other] // class 0 (the common limits), unless Other has its own limits
+	// If Other has no limits of its own, the lookup yields 0, the default class.
+	other := c.byName[Other]
 	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
 		if name != Other {

@@ -36,7 +36,8 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		if forgotten.IsZero() {
 			return
 		}
-		// Versions older than l.Retention may be missing too, so use the later of the two times.
+		// Versions can be missing because they were trimmed, or because they are older than l.Retention. Use the later
+		// of the two cutoffs.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
@@ -54,7 +55,8 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(a.forgotten[c.name], c.Limits)
 	}
-	// Also account for versions that were trimmed under per-resource limits that are no longer configured.
+	// A resource may have had its own limits in an earlier configuration. Versions that were trimmed under those limits
+	// are still missing.
 	for name, t := range a.forgotten {
 		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
 			later(t, a.cfg.Limits)
@@ -108,7 +110,7 @@ func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn
 	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is a margin for clock skew: ReadSince starts reading this long before the requested time. If a sequencer's
+// slack is how long before the requested time ReadSince starts to read. It allows for clock skew: if a sequencer's
 // clock is behind, versions are stored in an earlier [slot] than they should be.
 const slack = time.Hour + slotSpan
 

@@ -24,8 +24,9 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class, piece and resource describe the key of the last version added. piece is the index of the key's range in
-	// classes.pieces, and serves as the hint for [classes.classOf].
+	// class, piece and resource describe the key of the version that was added last: its [class], the index of its key
+	// range in classes.pieces, and its Kubernetes resource. [classes.classOf] tries that key range first for the next
+	// key.
 	class, piece int
 	resource     []byte
 	// resourceUsage points to the usage counters for the resource of the last version added.

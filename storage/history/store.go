@@ -78,8 +78,8 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered lists, for each group, the revision intervals during which the history missed no replaced version (see
-	// coverage.go). Trimming does not shrink the intervals; see Store.forgotten.
+	// covered lists, for each group, the intervals of revisions for which every replaced version was copied to the
+	// history (see coverage.go). Trimming may have deleted some of those versions since; Store.forgotten records that.
 	covered intervals
 	// forgotten records how far each [class] of keys has been trimmed, by class name. Versions from before the recorded
 	// time may be missing (see trim.go). The map includes classes that no longer exist.
@@ -215,7 +215,7 @@ func (a *Store) tryTrim(ctx context.Context) bool {
 		return false
 	}
 	if err != nil && ctx.Err() == nil && a.Err() == nil {
-		a.cfg.Logger.Warn("cannot delete the oldest history", "error", err)
+		a.cfg.Logger.Warn("cannot delete the oldest versions from the history", "error", err)
 	}
 	return true
 }
@@ -259,8 +259,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns the intervals of g's revisions during which the history missed no replaced version, in order. Some of
-// those versions may have been trimmed since.
+// Covered returns, in order, the intervals of g's revisions for which every replaced version was copied to the history.
+// Some of those versions may have been trimmed since.
 func (a *Store) Covered(g mvcc.GroupID) []Interval {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -11,14 +11,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The 'd' rows record how far back the history is complete. There is one row for each class, which is a set of keys
-// with the same retention limits. The row holds a time, and the class may lack versions from before that time. Two
-// values are special:
+// The 'd' rows record how far back the history is complete. There is one row for each [class], a set of keys with the
+// same limits. The row holds a time: versions from before that time may be missing. Two values are special:
 //   - 0 means that no version is missing.
-//   - [Latest], which is after all real times, means that the history is turned off for the class.
+//   - [Latest], a time in the far future, means that the history is turned off for the class.
 //
-// A resource with its own limits forms its own class. If the operator removes those limits, the class's row stays,
-// because the operator may set them again.
+// A resource with its own limits is a class of its own. Its row stays if the operator removes those limits, because the
+// operator may set them again.
 
 // retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
@@ -299,8 +298,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	return nil
 }
 
-// forgetUsage deletes usage rows, which record the size of a resource's history, from time slot s. It deletes only the
-// rows up to revision rev, and only if match returns true for the resource's [class].
+// forgetUsage deletes the [Usage] rows of time slot s up to revision rev. It skips the resources whose [class] is not
+// accepted by match.
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

@@ -223,11 +223,11 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups in which a multi-group change is missing: another group has applied its
-// part of the change, but these groups have not. Their parts might not be in their logs either.
+// Incomplete returns the names of the groups that have not applied their part of a multi-group change, although another
+// group has applied its own part. The missing part might not be in the group's log either.
 //
-// NB: the core group stores only the last multi-group change that it decided. So Incomplete misses a group that lacks
-// only its part of an earlier change.
+// NB: Incomplete can miss a group that lacks its part of an older change, because the core group stores only the latest
+// multi-group change.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()
@@ -243,7 +243,8 @@ func (d *Dir) Incomplete() (names []string, err error) {
 			switch completed := space.Store(g.ID).Applied().Completed; {
 			case completed < decided && slices.Contains(parts, g.ID):
 				names = append(names, g.Name)
-			case completed > decided && !slices.Contains(names, groups[0].Name): // Core lacks the decision.
+			case completed > decided && !slices.Contains(names, groups[0].Name):
+				// Group g has applied a change whose decision the core group has not applied, so core is incomplete.
 				names = append(names, groups[0].Name)
 			}
 		}

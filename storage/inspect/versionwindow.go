@@ -44,7 +44,7 @@ func (w *versionWindow) add(v *mvcc.Version) error {
 	return nil
 }
 
-// sorted sorts the versions, drops duplicates, and returns the rest.
+// sorted returns the window's versions in revision order, without duplicates.
 func (w *versionWindow) sorted() []*mvcc.Version {
 	slices.SortFunc(w.versions, func(a, b *mvcc.Version) int { return a.Rev.Compare(b.Rev) })
 	w.versions = slices.CompactFunc(w.versions, func(a, b *mvcc.Version) bool { return a.Rev == b.Rev })

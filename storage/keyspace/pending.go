@@ -7,8 +7,8 @@ import "slices"
 type PendingCompactions struct {
 	// Decided is the greatest revision that was passed to Add.
 	Decided int64
-	// revisions holds the revisions of all pending compactions, in ascending order. Keeping only the newest
-	// revision would not be enough: frequent compactions keep raising it, so a lagging member might never reach it.
+	// revisions holds the revisions of all pending compactions, in ascending order. If only the newest were kept, a
+	// lagging member might never compact: each new compaction would replace the revision before the member reached it.
 	revisions []int64
 }
 

@@ -31,9 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond matches etcd. etcd can revoke 1000 leases per second, but after a leader change it
-	// spreads out the expiries to use only three quarters of that rate. The last quarter is left for leases that expire
-	// normally.
+	// defaultMaxExpiriesPerSecond matches etcd, which can revoke 1000 leases per second. After a leader change, etcd
+	// spreads the expiries out to 750 per second, to leave room for leases that expire normally.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
 	maxCheckpointsPerSecond = 1000

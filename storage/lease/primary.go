@@ -49,9 +49,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// A checkpoint in flight still carries the lease's remaining time from before this renewal. Wait for it,
-		// because the caller of Renew clears the stored time with a checkpoint of 0. If the old checkpoint were applied
-		// after that one, it would bring the old time back.
+		// Wait for the checkpoint in flight, which holds the lease's remaining time from before this renewal. The
+		// caller of Renew will clear the stored time. If the old checkpoint were applied after that, it would store the
+		// outdated time again.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -161,8 +161,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint, because it would not shorten the lease. A new primary would start from
-			// effectiveTTL, and the lease has at least that much time left, for example after a renewal.
+			// Postpone the checkpoint, because it would not reduce the TTL that a new primary gives the lease. This
+			// happens after a renewal, for example.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

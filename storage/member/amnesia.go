@@ -13,20 +13,20 @@ import (
 // amnesiaGuard keeps a member that has lost its data from taking part in raft. Such a member has forgotten its votes
 // and the writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// An initial member with an empty raft log is either new or has lost its data. The guard makes it drop raft messages
-// until enough peers confirm that it has never served clients. A confirmation does not count if the peer routes keys to
-// groups differently.
+// An initial member with an empty raft log is either new or has lost its data. So it drops all raft messages until
+// enough peers confirm that it has never served clients. Peers that assign keys to groups differently do not count.
 //
-// checkNew and checkRestored also ask the peers whether the member has served. They run earlier, and let the member
-// start if no peer answers.
+// checkNew and checkRestored ask the peers the same question earlier, during startup. They are not enough, because they
+// let the member start if no peer answers.
 type amnesiaGuard struct {
 	*env
 	backend *backend
 	network *network
 
-	// unconfirmed is set while raft messages must be dropped.
+	// unconfirmed is set until enough peers confirm that this member is new. Raft messages are dropped while it is set.
 	unconfirmed atomic.Bool
-	// warnedOf is a set of peer IDs. It limits the warning about mismatched key routes to one per peer.
+	// warnedOf holds the IDs of the peers that have been logged as assigning keys to groups differently. Each peer is
+	// logged only once.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
@@ -49,8 +49,8 @@ func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 // awaitUsedLog blocks until this member's raft log holds a term or an entry. Only an initial member of a multi-member
 // cluster has to wait (see [amnesiaGuard.looksNew]).
 //
-// The member must not publish its client URLs before then, because publishing tells the cluster that the member has
-// served clients. If a power failure then left its log empty, the member would seem to have lost its data.
+// Call it before publishing the member's client URLs. Peers take published URLs as proof that the member has had data.
+// If it then restarted with an empty log, they would conclude that it has lost that data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -80,8 +80,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// The two members route keys to groups differently. As far as the peer knows, no member has served clients yet,
-		// so it is unclear which of the two has the wrong flags. Keep asking until one of them has formed a cluster.
+		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. It is not
+		// clear which one, because the peer knows of no member that has served clients. Keep asking until one of the
+		// two is part of a running cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
 		}
@@ -89,15 +90,17 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer confirms that this member is new. One confirmation is enough if the peer knows of a member that has
-		// served clients. Otherwise the peer may have lost its own data, so wait until this member and the confirming
-		// peers form a quorum.
+		// The peer confirms that this member is new. If the peer knows of any member that has served clients, the peer
+		// still has its data, and its confirmation is enough. Otherwise the peer may have lost its data too, so wait
+		// until this member and the confirming peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
 		return errors.New("this member's raft log is empty, and too few peers have confirmed that it is new and has not lost its data")
-	case g.unconfirmed.Load(): // Do not fail if another peer has confirmed this member meanwhile.
+	case g.unconfirmed.Load():
+		// The peer knows that this member has served clients, so this member has lost its data. This case is skipped if
+		// another peer has confirmed this member meanwhile.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

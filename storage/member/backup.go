@@ -60,7 +60,7 @@ type Checkpoint struct {
 	Unconfirmed bool
 	// Compacted is the compacted revision.
 	Compacted int64
-	// Mark identifies Revision in this cluster's history.
+	// Mark holds Revision, plus the data needed to check later that a cluster has the same history up to that revision.
 	Mark backup.Mark
 	// Time is a moment at which Revision was the newest revision.
 	Time time.Time
@@ -129,11 +129,11 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to take a checkpoint that holds no bulk deletes. After that many attempts, a
-// checkpoint with bulk deletes is accepted.
+// maxBulkTries is how many times a backup tries to take a checkpoint without bulk deletes, before it accepts one that
+// has them.
 //
-// Bulk deletes in a checkpoint are a problem only if an older release restores it. That release leaves them active, so
-// they also delete keys written after the restore. This release removes the bulk deletes in [mvcc.Adopt].
+// Such a checkpoint is a problem only for older releases. When they restore it, its bulk deletes stay active, and also
+// delete keys that are written later. This release removes them during the restore ([mvcc.Adopt]).
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -47,9 +47,9 @@ type lineage struct {
 //
 // REQUIRES: the caller keeps the databases open with [env.hold].
 //
-// REQUIRES: the caller took the cursor into the [leaseJournal] before it chose rev. The next change set (see
-// WriteChanges) lists the lease changes from that cursor on. With a later cursor, a lease change could be missing from
-// both the full backup at rev and the change sets after it. A restore would then lose the change.
+// REQUIRES: the caller called [leaseJournal.cursor] before it chose rev. The next change set lists only the lease
+// changes after the cursor. If the cursor were taken later, a lease change between rev and the cursor would be in no
+// backup.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -188,7 +188,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	moments, err := bk.moments(after+1, to) // Include compacted revisions: their versions may still be current.
+	// Include the times of compacted revisions, because versions written at those revisions may still be current.
+	moments, err := bk.moments(after+1, to)
 	if err != nil {
 		return err
 	}

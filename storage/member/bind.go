@@ -98,7 +98,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	defer cancel()
 	answer, err := askFirst(asking, cfg, others, knownMembers, nil)
 	if err != nil {
-		return ctx.Err() // If no member answers, the cluster is new. But a cancelled check proves nothing.
+		// No member answered, so assume that the cluster is new, unless ctx was cancelled.
+		return ctx.Err()
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {
@@ -107,8 +108,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// If the running cluster has a different ID or has removed this member, the flags do not describe it. Check whether
-	// this member should join that cluster instead of forming a new one.
+	// The flags do not describe the running cluster if its ID differs, or if it has removed this member. In that case,
+	// check whether this member should join the running cluster instead of forming a new one.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
@@ -121,8 +122,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 // checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
 // cluster.
 //
-// It returns nil if the new cluster can still form. The mistake may then be in another member's flags, and one
-// misconfigured member must not keep the others from starting.
+// It returns nil if the new cluster could still form. In that case this member's flags may be right, and the member
+// that answered may be the misconfigured one. That member must not keep the others from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -131,7 +132,9 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			return nil // A reused peer URL means that the new cluster replaces the old one.
+			// This member has the peer URL of a member that has served in the running cluster. Assume that the new
+			// cluster is meant to replace that cluster.
+			return nil
 		}
 		for _, u := range m.PeerURLs {
 			pairs = append(pairs, cmp.Or(m.Name, self.Name)+"="+u)

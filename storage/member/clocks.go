@@ -62,8 +62,8 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
 	var unknown *peer.RemoteError
 	if errors.As(err, &unknown) {
-		// The other member runs the first release, which does not implement methodTime. That release uses the wall
-		// clock, so assume an offset of zero.
+		// The other member runs Pebbledash's first release, which does not implement methodTime. That release uses the
+		// wall clock, so assume an offset of zero.
 		return 0, nil
 	}
 	if err != nil {

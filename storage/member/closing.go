@@ -51,7 +51,8 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		m.stop() // Stop here too, in case the leadership transfer is stuck.
+		// Call stop here too, because the task above never reaches it if the leadership handover hangs.
+		m.stop()
 	})
 	return err
 }

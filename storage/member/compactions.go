@@ -45,8 +45,8 @@ func (c *compactions) decide(rev int64) {
 // advance puts a pending compaction into effect. It does so only once every revision up to the compaction revision has
 // been published to watchers.
 func (c *compactions) advance() {
-	// It is not enough that the revisions are applied. Publishing a bulk delete reads its events from the store, so a
-	// compaction must not free the deleted versions before then.
+	// Wait until the revisions are published, not just applied. Publishing a bulk delete reads the deleted versions
+	// from the store, so a compaction must not free them earlier.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -56,10 +56,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// If a snapshot was restored, backend.space may already refuse reads below rev. Call SetCompacted anyway,
-		// because it is the only call that passes the compaction on to the stores.
+		// Call SetCompacted even if a restored snapshot has already made backend.space refuse reads below rev. No other
+		// call tells the stores about the compaction.
 		//
-		// c.mu is held during the call, so lastEffective sees the compaction either in all stores or in none.
+		// Holding c.mu ensures that lastEffective sees the compaction either in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -134,7 +134,8 @@ func (cp *comparer) compareAt(
 		c.Missing = append(c.Missing, i.ID)
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
-				<-hashing.Done() // Wait for the local hash first; the member may connect meanwhile.
+				// The other member is not connected. Give it time to connect while this member computes its own hash.
+				<-hashing.Done()
 			}
 			res, err := cp.hashOf(asking, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
@@ -146,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members twice this member's hashing time, plus the request timeout. They began hashing together
-	// with this member, so one hashing time has already passed when the timer starts.
+	// The other members may take twice as long to hash as this member did, plus the request timeout. They started at
+	// the same time as this member, so the timer covers only the part of that limit that is left.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
@@ -158,7 +159,8 @@ func (cp *comparer) compareAt(
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():
-			cancel(group.ErrTimeout) // The remaining calls fail.
+			// Make the outstanding requests fail, so that the loop ends.
+			cancel(group.ErrTimeout)
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {

@@ -72,13 +72,17 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			hashes[id] = ^own.Hash // Force a mismatch: that member has compacted at a future revision.
+			// The other member's compacted revision is above the cluster's current revision, so its data is wrong.
+			// Record a hash that cannot match.
+			hashes[id] = ^own.Hash
 		}
 	}
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		return c, nil // Keep the tie: an answer is missing, or live keys do not break it.
+		// The result is still a tie, because a member did not answer, or because comparing the live keys did not
+		// outvote any of the tied members.
+		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })

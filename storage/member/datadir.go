@@ -242,7 +242,8 @@ func (d *DataDir) blockEtcd() {
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		err = d.fs.Remove(d.path(etcdSnapName)) // This removes only an empty directory.
+		// An empty directory may be in the file's place. Remove fails if that directory is not empty.
+		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = d.writeFile(etcdSnapName, nil, false)
@@ -274,8 +275,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// An empty dir does not prove that the logs have been moved, because it may be just a mount point. Treat the logs
-	// as moved only if their old directory, LogDir, is empty too.
+	// The directory for the log files is empty. It may be just a mount point, with the logs still in their old
+	// directory, LogDir. So report the logs as moved only if LogDir is empty too.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -338,11 +339,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows is
-		// true if that database still exists. In that case raft/ is allowed to be missing.
+		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows
+		// reports whether the Pebble database still exists. If it does, raft/ is not required.
 		//
-		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, as it is
-		// before a joining member's first start.
+		// An empty log/ is usually just a mount point, and not a database. The exception is a joining member before its
+		// first start: it has an empty log/ and an empty state/.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -472,7 +473,8 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	missing := 0 // parents[:missing] will each get a new subdirectory
+	// MkdirAll will create a subdirectory in each of parents[:missing].
+	missing := 0
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
@@ -495,9 +497,8 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for a parent directory that it has not changed. It syncs that parent only as a
-// precaution, in case an earlier process changed it and was killed before the sync. If this process cannot sync the
-// parent, the earlier one presumably could not change it.
+// makeDir ignores such an error for the parent directories that it has not modified. It syncs those only in case an
+// earlier process modified them and was killed before syncing. That is unlikely for a directory that cannot be synced.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
