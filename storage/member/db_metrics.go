@@ -125,7 +125,7 @@ func (d *dbCollector) refresh() (any, error) {
 		}
 	}
 	if h := m.history.store; h != nil {
-		s.historyBytes, _ = h.DiskUsage() // Ignore the error: pebbledash_archive_has_failed shows a broken store.
+		s.historyBytes, _ = h.DiskUsage() // A broken store is already reported by pebbledash_archive_has_failed.
 	}
 	d.last.Store(s)
 	return s, nil

@@ -138,7 +138,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		wp.pending.add(done)
 		wp.releaseAnswers() // Complete the writes that this member has already applied.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // An earlier failAnswers may have missed the answers just added.
+			wp.failAnswers() // The member is stopping, and its call of failAnswers may have run before the add above.
 		}
 	}
 }
@@ -177,7 +177,7 @@ func (u *pendingAnswers) abandon(f *forwarded) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	f.abandoned = true
-	// Drop abandoned writes in one pass, once they may make up more than half of the list.
+	// Removing writes takes a pass over the whole list, so wait until about half of them are abandoned.
 	if u.abandoned++; u.abandoned > len(u.list)/2 {
 		u.list, u.abandoned = slices.DeleteFunc(u.list, isAbandoned), 0
 	}
@@ -277,7 +277,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 			continue
 		}
 		if p.Context().Err() != nil {
-			p.GiveUp() // GiveUp increments the count of abandoned writes.
+			p.GiveUp() // Count the write as abandoned.
 		}
 		switch {
 		case err != nil:

@@ -41,9 +41,8 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// Record the revision that this member must reach before it serves. It comes from the first [revline.Promise] that
-	// the leader sends. Promises from other members do not count, because a former sequencer may deliver an old one
-	// when it reconnects.
+	// To become ready, this member must reach the revision in the first [revline.Promise] from core's leader. Ignore
+	// other senders here, because a former sequencer may deliver a stale promise when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}

@@ -54,7 +54,7 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 		case errors.Is(err, ErrUnhealthy):
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // ErrTimeout means that a third member leads, which is fine.
+		case err != nil && !errors.Is(err, group.ErrTimeout): // ErrTimeout is harmless: a third member now leads.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -148,8 +148,8 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	}
 }
 
-// announceStop tells the given members that this member is stopping. It waits until they have received the answers to
-// the requests that they forwarded to this member, but for at most an election timeout.
+// announceStop tells the given members that this member is stopping. It then waits, for at most an election timeout,
+// until they have received the answers to all their forwarded requests.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -226,7 +226,7 @@ func (ho *handover) successorWithTimeout() uint64 {
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		return nil // Skip core.progress: it waits for core's loop, which may block on I/O.
+		return nil // Return early, because the call below waits for core's loop, which may be blocked on I/O.
 	}
 	all, err := ho.backend.core.progress(ctx)
 	if err != nil {

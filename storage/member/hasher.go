@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like [Member.HashKV], but has no special case for a compaction at rev. It always hashes the versions that
-// exist now, so its result is the same after a restart.
+// hashNow is like [Member.HashKV], but always hashes the versions that exist now, even if the last compaction was at
+// rev. So its result does not change when the member restarts.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }

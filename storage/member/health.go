@@ -45,7 +45,7 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // Not a failure: a snapshot can compact the revision being read.
+		return nil // Not a failure: a raft snapshot can raise the compacted revision during the read.
 	}
 	return err
 }

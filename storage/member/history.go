@@ -137,11 +137,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime raises h.Since if the requested start time t is older than this member's oldest timestamp. That tells
-// the client that the history is incomplete.
+// noteUnknownTime marks the result as incomplete, by raising h.Since, if the requested start time t is before this
+// member's oldest timestamp.
 //
-// revisionAt resolves such a time to the last revision before the oldest timestamp. That revision may have been written
-// long after t, so the result can lack versions that the client asked for.
+// For such a time, revisionAt picks the revision just before the oldest timestamp. That revision may have been written
+// long after t, so the versions in between would be missing from the result.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -153,9 +153,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's oldest timestamp, m, is later than t. Mark the history before m as incomplete if either holds:
-		//   - Timestamps start at m: revision h.From has none, and m belongs to revision h.From+1.
-		//   - m is older than timesHorizon, so earlier timestamps may have been deleted.
+		// The group's oldest timestamp is later than t. Versions before that timestamp may be missing in two cases:
+		//   - The read starts at a revision that has no timestamp, just before the first one that has.
+		//   - The timestamp is older than timesHorizon, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -211,11 +211,11 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns rev, the revision from which this member has every change of group g. Each change is in either
-// the MVCC store or the history store a, which may be nil.
+// completeFrom returns the revision from which this member has every change of group g, either in the MVCC store or in
+// the history store a. The history store may be nil.
 //
-// It also returns the time of rev, or the zero time if that is unknown. afterGap reports whether the history store has
-// older versions too, separated from rev by a gap.
+// The result at is the time of that revision, or zero if it is unknown. afterGap reports whether the history store also
+// holds older versions, from before a gap.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -250,10 +250,10 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span that have their history turned off. A read that starts at revision from may
-// miss versions of these resources.
+// notKept returns the resources in span for which the history is turned off, and whose versions may therefore be
+// missing from a read. The read starts at revision from.
 //
-// It returns nil if the read needs no compacted revision, or if there is no history store.
+// It returns nil if the history store a is nil, or if the read starts at or after the compacted revision.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -292,10 +292,10 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history's age or size limit may have deleted versions newer than h.Since. If so, move h.Since forward.
+	// The history's age or size limit may have dropped versions that are newer than h.Since. If so, advance h.Since.
 	//
-	// Comparing the times alone is not enough, because they are approximate: many revisions share one timestamp, and
-	// h.SinceTime may be later than the actual write of revision h.Since.
+	// Compare the revisions as well as the times, because the times are approximate. Many revisions share one
+	// timestamp, so h.SinceTime may be later than the time at which revision h.Since was written.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

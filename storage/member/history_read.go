@@ -98,9 +98,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, call begin only after reading the first page of versions (see [window]). begin receives
-	// h.Since, the revision from which the history is complete. If the history drops versions while that page is read,
-	// h.Since then reflects the loss.
+	// For a single key, delay the call of begin until the first page of versions (see [window]) has been read. The
+	// header can then account for any versions that the history drops during that read.
 	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
 	var oldExtent extent
 	whole := spans[0]
@@ -182,7 +181,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 }
 
 // EachVersion calls fn for every version in the member's MVCC stores, including compacted versions that are not deleted
-// yet. It passes all versions of one key together, newest first. fn must not retain its argument.
+// yet. The versions of a key are passed consecutively, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -296,8 +295,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that only appear to be current at w.head.From. Their keys were deleted during a
-// gap in the history, so the history has no record of the deletions.
+// hideStale removes from w the versions that appear to be current at w.head.From, but whose keys were deleted during a
+// gap in the history. The history has no record of such deletions.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -306,13 +305,12 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
-				// out, look up the key's first version after w.head.From:
+				// out, look up the key's first version after w.head.From, where the history is complete again:
 				//
-				//   - If there is none, drop v. The history holds only replaced versions, so v ended in the gap.
+				//   - If there is none, drop v. v is in the history, so it was replaced or deleted, and that must
+				//     have happened during the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
-				//
-				// The lookup cannot miss a version, because the history is complete after the gap.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

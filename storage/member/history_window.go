@@ -25,7 +25,7 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
-	// changed and visible are copied from the VersionsRequest.
+	// The fields changed and visible are copies of VersionsRequest.Changed and VersionsRequest.Visible.
 	changed bool
 	visible func(key []byte) (bool, error)
 	// limit is the approximate capacity in bytes.
@@ -47,9 +47,9 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in the window. If key sorts after the window's end, has returns
-// [history.ErrNextSlot]. The history store reads each time slot in key order, and that error makes it skip the rest of
-// the slot.
+// The has method reports whether a version belongs in the window. If key is past the end of the window, it returns
+// [history.ErrNextSlot]. That error tells the history store to skip the rest of the current time slot, whose keys are
+// sorted.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -133,8 +133,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next window, because we cannot tell yet which of them was
-				// current at revision w.head.From. It may be v, or w.add may still supply a newer one.
+				// End the window before the key's first version. It is not known yet which version was current at
+				// revision w.head.From, because w.add may still receive one that is newer than v.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -67,8 +67,10 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 }
 
 // awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
-// member list. Right after a crash, the list can be stale and lack all client URLs. Another member that received such
-// a list would conclude that no member has ever served clients (see [hasServed]).
+// member list.
+//
+// Until then, the list of a member that has just crashed may be stale and have no client URLs. Sending such a list
+// would make the receiver conclude that no member has ever served clients (see [hasServed]).
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -199,9 +201,9 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls at once. It returns the first answer that lists a member with one of selfURLs, the caller's
-// peer URLs. If there is no such answer, it returns the last answer received. If selfURLs is empty, it returns the
-// first answer.
+// askFirst asks all urls at once for their member lists. It returns the first answer that lists the caller, whose peer
+// URLs are selfURLs. If no answer lists the caller, it returns the last one. If selfURLs is empty, it returns the first
+// answer.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()

@@ -24,8 +24,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause limits the extra backoff for slow failures. After a failed snapshot, the leader waits at least as
-	// long as the attempt took, up to maxCostlyPause.
+	// maxCostlyPause caps the backoff after a snapshot that took a long time to fail. The leader waits at least as long
+	// as the failed attempt took, or maxCostlyPause if that is shorter.
 	maxCostlyPause = time.Minute
 )
 
@@ -83,12 +83,10 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of an attempt to send a snapshot to l.
+// end records the outcome of an attempt to send a snapshot to l. It returns the number of consecutive failures,
+// counting this attempt if it failed. After a success, it returns the number of failures that preceded the success.
 //
-// failures is the number of consecutive failed attempts. If this attempt succeeded, it is the number of failures just
-// before it.
-//
-// news reports whether the outcome has changed: a success follows a failure, or err differs from the previous attempt's
+// The result news reports whether the outcome differs from the previous attempt's: a success after a failure, or a new
 // error.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
@@ -155,8 +153,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 // updateProgress records raft's progress for each lagging replica. It stops tracking the replicas that have caught up
 // or are gone.
 //
-// caughtUpIndex is the index after which the leader keeps the log entries anyway, so a replica that has reached it
-// needs no tracking.
+// The leader always keeps the log entries after caughtUpIndex, so a replica that has reached that index needs no
+// tracking.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -166,8 +164,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// The snapshot is still being sent, and may be delaying the replica's other messages. Keep the replica in
-			// the list even if it is silent.
+			// Keep tracking the replica even if it is silent. Its snapshot is still being sent, and the transfer may be
+			// delaying its raft messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

@@ -28,8 +28,8 @@ type leaderPlacer struct {
 	electedAt uint64
 	// ledCore reports whether this member was the leader of the core group at the last call of placeLeaders.
 	ledCore bool
-	// waitTicks counts the consecutive ticks in which this member led the core group, but either was not the sequencer
-	// or lacked a replica of some group.
+	// waitTicks counts the consecutive ticks in which this member has led the core group without being able to act as
+	// the sequencer (see checkSequencer).
 	waitTicks int
 	// warnedSlow is true once the log write in progress has been reported as slow.
 	warnedSlow bool
@@ -86,7 +86,8 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isUnreachable(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0) // Cancel the extra delay that follows a campaign.
+		// The group has a leader. Cancel the backoff after a campaign, which is stored as a negative tick count.
+		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0)
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
 		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
 		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
@@ -200,8 +201,8 @@ func (g *leaderPlacer) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// Give the other members a moment to notice that the leader is lost. Then wait one tick for each member of
-	// lower rank (a connected voter with a lower ID), so that those members get the first chance to win.
+	// Give the other members a moment to notice that the leader is lost. Then wait another rank ticks, so that the
+	// members campaign one after another. rank is the number of connected voters with a lower ID than this member.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	term := g.backend.core.Status().Term
@@ -236,11 +237,12 @@ func (g *leaderPlacer) abandonDeposed() {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Abort the calls to a member only if it was already silent for more than half an election timeout when the new
-		// leader was elected. Later silence proves nothing, because followers send each other no raft messages.
+		// Abort the calls to a member only if its messages were already overdue, by more than half an election timeout,
+		// when the new leader was elected. Silence after the election is normal, because followers send each other no
+		// raft messages.
 		//
-		// If the former sequencer responded until the election, keep waiting for it. It can still report which writes
-		// had no effect.
+		// A former sequencer that was responsive until the election can still report which writes had no effect, so
+		// keep waiting for its answers.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

@@ -110,8 +110,8 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// endWrite counts the end of a pending write. As in etcd, a write has failed if its outcome is unknown, but not if
-// the store has refused it.
+// endWrite updates the metrics when a pending write ends. As in etcd, a write counts as failed if its outcome is
+// unknown. A write that the store has refused does not count as failed.
 func (m *metrics) endWrite(op evaluate.Op, res *evaluate.Result, err error) {
 	m.pendingWrites.Add(-1)
 	switch {

@@ -14,9 +14,9 @@ const (
 
 // loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
 //
-// It runs before a write to the table is acknowledged, so the sequencer evaluates all later requests with the new value
-// of m.mirroring. Requests that were evaluated with the old value may still be in flight. An [evaluate.Mirror] request
-// waits for them to finish.
+// It runs before a write to the table is acknowledged. So a request that is sent after the acknowledgement is evaluated
+// with the new value of m.mirroring. Earlier requests may still be in flight, but an [evaluate.Mirror] request waits
+// until they have finished.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -27,8 +27,9 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the highest revision at which a migration found its source cluster compacted, or 0. Versions below
-// that revision may be missing here, because the migration could not copy them.
+// mirrorBase returns the highest compacted revision that a migration has found in its source cluster, or 0. The
+// migration could not copy the versions that the source had compacted, so versions below that revision may be missing
+// here.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

@@ -90,11 +90,11 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll starts measuring the silence of each connected member that has never sent this member a raft message.
-// Otherwise [network.isSilent] would never report such a member.
+// expectAll starts the silence timer of each connected member that has never sent a raft message to this member.
+// Without it, [network.isSilent] would never report such a member as silent.
 //
-// A new sequencer calls expectAll. Followers send each other no raft messages, so it might never have heard from some
-// members.
+// A member calls expectAll when it becomes the sequencer. As a follower it may have heard only from the leader, because
+// followers send each other no raft messages.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())

@@ -117,7 +117,7 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	defer cancel()
 	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
 	if err != nil {
-		return ctx.Err() // If no member answers, the cluster is new. But a cancelled check proves nothing.
+		return ctx.Err() // No member has answered, so assume a new cluster, unless ctx was cancelled.
 	}
 	self, _ := find(answer.Members, be.id.MemberID)
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {

@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is one election timeout after the last detected pause, as a duration since env.began. Until then, this
-	// member suspects that it has been replaced as the sequencer.
+	// doubtUntil is the time until which mayBeDeposed assumes that another member may have become the sequencer. It is
+	// one election timeout after the last detected pause, as a duration since env.began.
 	doubtUntil atomic.Int64
 }
 

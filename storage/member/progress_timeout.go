@@ -19,8 +19,8 @@ type progressTimeoutKey struct{}
 // hasProgressTimeout reports whether the request in ctx has no fixed timeout, and times out only if progress stops.
 func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
 
-// withProgressTimeout runs fn, and lets it exceed the request timeout while the sequencer is making progress. After the
-// timeout, fn's context is cancelled as soon as the progress stops.
+// withProgressTimeout runs fn with a timeout that is extended while the sequencer makes progress. fn's context is
+// cancelled once the request timeout has passed and the sequencer has stopped making progress.
 func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Context) error) error {
 	progressCtx, cancel := context.WithCancelCause(context.WithValue(ctx, progressTimeoutKey{}, true))
 	defer cancel(nil)

@@ -8,8 +8,8 @@ import (
 )
 
 // The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4). A
-// promise names a revision, and the log index that each group must apply to reach that revision. The receivers use the
-// newest promise to determine how far their replicas lag.
+// promise says that a member has every change up to a certain revision once each group has applied a certain log index.
+// A member also compares these indexes with its own to find out how far it lags.
 type promises struct {
 	*env
 	backend *backend

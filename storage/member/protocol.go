@@ -87,7 +87,7 @@ func fromRemote(err error) error {
 	case errors.As(err, &remote):
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
-			return group.ErrLeaderChanged // ErrStopped would wrongly suggest that this member has stopped.
+			return group.ErrLeaderChanged // The callee has stopped. ErrStopped would mean that this member has.
 		case e != nil:
 			return asSequencer(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
 		}

@@ -50,8 +50,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Raft applies the result of SnapshotSent to the last snapshot that it requested in the current term. So do
-		// not report the result of an older request.
+		// Report the result only for the latest snapshot request of the current term. Raft would mistake the result of
+		// an older request for the result of the latest one.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -134,8 +134,9 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A snapshot would copy the damage to a
-// healthy member, and the two could then outvote a third in a comparison.
+// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A corrupt member must not send
+// snapshots, because they would copy the damage to a healthy member. The two corrupt members could then form a majority
+// when the members compare their checksums.
 func (rt *raftTransport) checkNotCorrupt() error {
 	_, rows, err := rt.records.get(alarm.Table)
 	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.id.MemberID}.Row()]; isNamed {
@@ -144,8 +145,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns an encoded estimate of a snapshot's size. The estimate errs on the low side. It
-// is sent in the snapshot's Data field, which raft ignores.
+// encodedSnapshotSize returns a low estimate of a snapshot's size, encoded for the snapshot's Data field. Raft ignores
+// that field. The receiver uses it to check its free disk space.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {

@@ -42,11 +42,11 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. If another member is the sequencer, the append is urgent,
-		// because that member needs the commit index to answer requests.
+		// An empty append carries only the commit index. It is urgent if another member is the sequencer, because the
+		// sequencer needs the commit index to answer requests.
 		//
-		// If this member is the sequencer, the append can wait. The receiver has to wait for this member's next entry
-		// or promise anyway (see [promises]).
+		// If this member is the sequencer, a delay costs nothing. The receiver cannot advance until this member sends
+		// its next entry or [revline.Promise].
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it can wait.

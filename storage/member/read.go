@@ -67,8 +67,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry if a concurrent compaction may have caused the error. A compaction can delete versions that the
-		// read needs, or it can take effect between a transaction's comparisons and its branch.
+		// Retry if a concurrent compaction may have caused the error. The compaction may have deleted versions that the
+		// read needs. It may also have taken effect after a transaction's comparisons, but before its operations.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -91,8 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// The caller checked the request against a table, such as the auth table. Fail if that table has changed since
-	// then. Compare the versions just before calling w.Begin, or after the read if w.Begin is never called.
+	// Fail if the table that authorized the request, such as the auth table, has changed since the caller's check.
+	// Compare the table versions just before w.Begin is called. If it is never called, compare them after the read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -104,8 +104,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
-		// atHead may call this closure again, but only after ErrCompacted. That is safe: ErrCompacted cannot occur
-		// once w has received a key, so w never sees a key twice.
+		// atHead calls this closure again after ErrCompacted. w still sees no key twice, because that error can occur
+		// only before the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {

@@ -27,20 +27,20 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// This member may have reported a revision to clients that is not closed yet. A former sequencer has applied every
-	// write that it acknowledged, so it can often read at that revision without waiting. Only the groups being read
-	// must have applied every change up to it; other groups may still lag.
+	// Avoid reading below the revision that this member may already have reported to clients. That revision might not
+	// be closed yet, because some group lags. A former sequencer can still read at it without waiting, if the requested
+	// groups have applied every change up to it.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member could not catch up to a revision that it may already have shown to clients. Fall back to a
-		// revision up to which it has applied every change in these groups.
+		// This member could not catch up to the revision that it may already have reported to clients. Read at an older
+		// revision instead, one that the requested groups have fully applied.
 		//
-		// The client may then see the header revision go backwards. But a read within one group never returns an older
-		// version of a key than an earlier read did.
+		// The client may see the revision in the response header decrease. Even so, a read that touches only one group
+		// never returns an older version of a key than an earlier read did.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err

@@ -186,8 +186,8 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// settle waits for the outcome of an earlier change whose caller gave up. That change may still be in core's log, and
-// the next change must be checked against its result.
+// settle waits for the outcome of an earlier membership change whose caller gave up. That change may still be pending
+// in core's log, and the next change must be validated against the resulting membership.
 func (rc *reconfig) settle(ctx context.Context) error {
 	if !rc.unsettled.Load() {
 		return nil
@@ -209,17 +209,17 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry proposes an empty entry in each group after a membership change, and waits until it is applied. If
-// the quorum is lost during the wait, commitExtraEntry gives up after an election timeout.
+// commitExtraEntry proposes an empty entry in each group after a membership change, and waits until the entries are
+// applied. It gives up after an election timeout.
 //
-// A member stores its commit index when it appends an entry. So after a crash, a member that has the extra entry knows
-// that the change is committed, and can use the new membership. Even if all members are killed right after the change
-// is acknowledged, any majority of the new membership can then elect a leader.
+// The extra entry makes the commit of the change durable on a majority, because a member saves its commit index
+// whenever it appends an entry. If all members crash right after the change is acknowledged, any majority of the new
+// membership still knows that the change is committed, and can elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Skip the wait if there are at most two voters, because every majority then includes all of them.
+	// With at most two voters, the extra entry is unnecessary, because every majority includes all voters.
 	//
-	// Also skip the wait if the quorum is lost, for example because an added member has not started. The sequencer will
-	// then soon lose its leadership, and it must acknowledge the change before that happens, as etcd does.
+	// Without a quorum, the entry cannot commit. This happens, for example, if an added member has not started yet. The
+	// sequencer is then about to lose its leadership, so acknowledge the change at once, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -267,11 +267,11 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so first hand its role to another member.
+		// The sequencer must not remove itself, so hand its role to another member first.
 		//
-		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. A
-		// sequencer that removed itself could stop too early. In a cluster of two, the remaining member might then
-		// never learn that the removal is committed.
+		// A removed member must keep running until the sequencer has applied the removal in every group, because the
+		// groups may need the member's vote until then. A sequencer that removed itself could stop too early. In a
+		// cluster of two, the remaining member might then never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -383,7 +383,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 			return group.ErrLeaderChanged
 		}
 		if ctx.Err() != nil {
-			return rc.cause(ctx) // Do not propose: the caller may already have seen a failure.
+			return rc.cause(ctx) // The caller may already have reported a failure, so do not propose the change.
 		}
 		propose()
 		if err := rc.await(ctx, changed, rc.cfg.TickInterval); err != nil {
@@ -398,8 +398,8 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// First wait for any membership change that is still in core's log. If that change removes a member, the
-			// other groups must not add the member again.
+			// First wait for any membership change that is still pending in core's log. If it is a removal, the other
+			// groups may have dropped the member already, and copying core's current replicas would add it back.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

@@ -89,7 +89,7 @@ func (rc *reconfig) checkRemove(members []Info, gone Info) error {
 		return ErrNotEnoughStarted
 	}
 	if gone.ID != rc.id.MemberID && rc.network.isUnreachable(gone.ID) {
-		return nil // Removing an unreachable member cannot cost the quorum.
+		return nil // Removing an unreachable member cannot break the quorum.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {
 		return ErrUnhealthy

@@ -106,7 +106,7 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 		return group.ErrNoLeader // Another member leads by now.
 	}
 	pr, ok := all[q.Learner]
-	// NB: do not use raft's Active flag, which is false for a moment after every election timeout.
+	// NB: use isUnreachable, not the Active flag of raft's progress. Raft clears that flag once per election timeout.
 	if !ok || pr.Match == 0 || rc.network.isUnreachable(q.Learner) ||
 		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
 		return ErrLearnerNotReady

@@ -123,9 +123,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The read below may miss a change that the core group is applying, but the stale rows do not stay in the cache.
-	// The group invalidates the cached table after the change, and needs rs.mu to do so. We hold rs.mu, so the
-	// invalidation runs after we have stored the rows.
+	// The read below may return stale rows if the core group is applying a change to the table. That is harmless: the
+	// group invalidates the cached table afterwards. The invalidation needs rs.mu, which is held here, so it cannot run
+	// before the stale rows are stored.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush the state, to make the removal durable in every group, before refusing the removed member's connections.
-	// That member stops once it is refused, so no group can get its vote or learn its commit index afterwards.
+	// A removed member stops as soon as its connections are refused, and can no longer help any group to commit the
+	// removal. So first flush the state, which makes the removal durable in every group.
 	//
-	// Do not flush while a group still needs the removed member. The flush would erase the member's address from disk,
-	// and the group could not reach it after a restart.
+	// Do not flush earlier, while a group still needs the removed member. That flush would erase the member's address
+	// from disk, and the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -77,9 +77,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If this member is not a voter, treat every removed member as still needed. A flush on this member does
-			// not make the removal durable on any voter. After a power loss, the voters could forget the removal and
-			// need the removed member's vote again.
+			// If this member is not a voter, treat every removed member as still needed. This member can flush only its
+			// own state, so it cannot tell whether the removal is durable on any voter. After a power loss, the voters
+			// could forget the removal and need the removed member's vote again.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

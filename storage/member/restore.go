@@ -143,7 +143,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		return nil, fmt.Errorf("cannot read data directory %s: %w", dir, err)
 	default:
 		for _, name := range names {
-			if name != lostAndFound { // exists in the root of a file system
+			if name != lostAndFound { // The root of a file system may contain lost+found.
 				return nil, fmt.Errorf("data directory %s is not empty (%s): a restore needs a new or empty directory; set another --data-dir, or move this directory away", dir, summarizeNames(names))
 			}
 		}

@@ -21,8 +21,8 @@ type sequencerLink struct {
 	local *sequencer.Sequencer
 	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
-	// recordsIndex is an applied index in the core group's log. A replica that has applied this index has the latest
-	// change to the cluster's records, such as its users.
+	// recordsIndex is an index in the core group's log, at or after the latest change to the cluster's records, such as
+	// its users. A replica that has applied this index has the current records.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// startedName is the name of an empty file that is created once core's state is on disk. If a member has no log and no
-// state, the file shows that the member is not new but has lost them, for example because a volume is not mounted.
-// Older releases ignore the file.
+// startedName is the name of an empty file that is created once core's state is on disk. The file distinguishes a new
+// member from one that has lost its log and state, for example because a volume is not mounted. Older releases ignore
+// the file.
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.

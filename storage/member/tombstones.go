@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonePauseFactor sets the pause after a batch of tombstones: the pause is the batch's duration times this
-// factor. All members write their tombstones at the same time, so they must pause to leave time for requests.
+// tombstonePauseFactor is the length of the pause after a batch of tombstones, as a multiple of the batch's duration.
+// The pauses leave time for requests, which matters because all members write their tombstones at the same time.
 const tombstonePauseFactor = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).
@@ -20,7 +20,8 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the tombstones that bulk deletes have deferred. Only compactions, snapshots and backups wait for them.
+// loop writes the tombstones that bulk deletes have deferred. Reads and writes do not wait for these tombstones; only
+// compactions, snapshots and backups do.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {

@@ -35,12 +35,9 @@ type writePath struct {
 // Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
 // error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// The caller may have validated the request against an internal table, such as the auth table. In that case, checked is
-// the table version that the caller used. Do fails with [evaluate.ErrRecordsChanged] if that version was already
-// outdated before the call.
-//
-// The table can still change after the sequencer has compared the versions, and before it evaluates the request. The
-// request is then treated as if it had run before the change.
+// If the caller has checked the request against a table of records, such as the auth table, it passes that table's
+// version in checked. Do fails with [evaluate.ErrRecordsChanged] if the table had a newer version before the call. A
+// change during the call might go undetected; the request then counts as having run before that change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checked)
 }

@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). An empty row name stands for
-	// the table's version counter. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). It is also called with an
+	// empty row name, to ask whether to keep the table's version. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -132,7 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written counts only fully applied entries (long_entry.go).
+			applied.Written -= freed // A partly applied entry was never added to Written (long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the key to the lease that it had at revision ad.At, if any. That row may be missing: the code above
-	// deletes it if the dropped version had the same lease.
+	// Write the 'a' row for the lease that the key had at revision ad.At, if any. The code above has deleted that row
+	// if the dropped version had the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -219,8 +219,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core drops the old cluster's data that only the core group stores: the members, and the records that ad.Keep rejects.
-// This is part of step 2 of [Adopt]. It also stores the new closed and compacted revisions.
+// The core method performs the part of step 2 of [Adopt] that applies only to the core group: it drops the old
+// cluster's members, and the records that ad.Keep rejects. It also stores the new closed and compacted revisions.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -242,8 +242,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases recreates the revoked leases that still have keys in group g, with a minimal TTL so that the keys expire. This
-// is step 3 of [Adopt].
+// The leases method performs step 3 of [Adopt] for group g. If a key refers to a lease that has been revoked, it
+// recreates the lease with a minimal TTL, so that the key expires.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
@@ -264,8 +264,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in the core group that group g may attach keys to this lease (the 'j' row). The row can be missing
-		// even if the lease exists: the original lease may have been revoked, and its ID reused.
+		// Write the 'j' row, which records in the core group that group g may attach keys to this lease. Do so even if
+		// the lease exists: it may be a newer lease with the same ID, which has no such row.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

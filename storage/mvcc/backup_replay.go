@@ -15,8 +15,8 @@ import (
 // Call [Adopt] twice: before the replay, to prepare the backup's state, and after [Replay.Finish], with the new
 // revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows batches the writes, and counts the bytes written to each group in rows.written. Replay.stores adds each
-	// count to the group's Applied.Written, and resets it.
+	// rows batches the writes. rows.written counts the bytes written to each group, until Replay.stores transfers the
+	// counts to the groups' Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -164,8 +164,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish deletes stale lease attachments ('a' rows). If a key refers to a lease that is missing from the store, and
-// laterLeases has that lease, Finish adds the lease to the store.
+// Finish completes the replay, and deletes stale lease attachments ('a' rows). If a key refers to a lease that is
+// missing from the store, Finish restores that lease from laterLeases, if it is listed there.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

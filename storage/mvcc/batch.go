@@ -101,7 +101,7 @@ type Outcome struct {
 	Bulk []BulkDelete
 	// Leases are the changes of leases, in order.
 	Leases []LeaseChange
-	// Records are the tables of records that were changed.
+	// Records holds the names of the record tables that the batch has changed.
 	Records []string
 	// Compactions lists the revisions of the batch's compactions, in order. Compacted is the last of them, or
 	// 0 if there are none.
@@ -357,8 +357,9 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision records the latest decision, a log entry in which the core group commits a multi-group change. others
-// holds the change's encoded effects on the other groups. [Store.Decision] returns the recorded values.
+// SetDecision records the latest decision, which is the log entry in which the core group commits a multi-group change.
+// The argument others holds the encoded effects for the groups other than core. [Store.Decision] returns the recorded
+// values.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
@@ -443,8 +444,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes, or lease attachments ('a' rows) in b.detached. It deletes those
-// attachments, except the ones that a BulkDelete still needs.
+// commitBulk is the commit path for a batch that has BulkDeletes, or that has postponed the deletion of lease
+// attachments (b.detached). It deletes each of those attachments unless a BulkDelete still needs it.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
@@ -469,8 +470,9 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// commitMu keeps WriteTombstones from running during the commit. That matters only while a BulkDelete is
-	// pending. If none is pending now, none can appear during the commit, because only this goroutine adds them.
+	// commitMu keeps WriteTombstones from running during the commit. If no BulkDelete is pending, WriteTombstones has
+	// nothing to write, so the lock is unnecessary. That cannot change during the commit, because only this goroutine
+	// adds BulkDeletes.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

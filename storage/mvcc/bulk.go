@@ -144,7 +144,7 @@ func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// in filters l. It returns the BulkDeletes that may delete keys in span and whose revision is at most upTo.
+// The in method returns the BulkDeletes that may delete keys in span at or before revision upTo.
 func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	for _, d := range l {
 		if d.Rev.Main <= upTo && d.Touches(span) {
@@ -184,8 +184,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// A received snapshot has just replaced the rows, so try again. The snapshot may contain BulkDeletes whose
-		// tombstones are not written yet. The pending list read above might not include them.
+		// A raft snapshot has just replaced the rows, and may have brought BulkDeletes that are missing from the
+		// pending list read above. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}

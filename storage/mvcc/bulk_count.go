@@ -188,7 +188,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 // changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read the head first, so that no change up to n.At is missed below.
+	n.At = s.head() // Read the head before listing the changes, so that the list covers n.At.
 	keys := map[string]struct{}{}
 	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
 	// because processing one change costs about as much as scanning sixteen keys.

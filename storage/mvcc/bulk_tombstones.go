@@ -189,9 +189,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: for a lease, s.commitMu must be held from this scan until d.at (the last key processed) is updated. A
-		// batch that detaches a key from the lease reads d.at, to decide whether d still needs the key's attachment row
-		// (see bulkDeletes.needs).
+		// NB: when d deletes a lease's keys, hold s.commitMu from this scan until d.at, the last key processed, is
+		// updated. A batch that detaches a key from the lease relies on d.at to decide whether it can delete the key's
+		// 'a' row (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -217,8 +217,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the BulkDelete does not delete the key. The key was found through a stale lease attachment (an
-	// 'a' row): before the BulkDelete, the key was already deleted or had left the lease.
+	// spared is set if the BulkDelete must skip the key. Such a key was deleted or detached from the lease before the
+	// BulkDelete, and was found only because its lease attachment ('a' row) is stale.
 	spared bool
 }
 
@@ -328,11 +328,11 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether the key at seek was put with the given lease at or after minRev. If so, the 'a' row
 // that attaches the key to the lease may still be needed.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions, newest first. Stop after the first version that is at or below the applied revision.
+	// Check the key's versions from the newest down to the first one that is fully applied.
 	//
-	// The newest version alone is not enough, because it may come from a large raft entry that is only partly applied.
-	// The rest of that entry may hold a BulkDelete that needs the 'a' row. The caller cannot see that BulkDelete yet
-	// (TestTombstonesAmidLongEntry).
+	// Checking only the newest version is not enough. A long raft entry is applied in several batches, so that version
+	// may belong to an unfinished entry. The entry may also contain a BulkDelete that is not in the pending list yet,
+	// and that needs the 'a' row of an older version (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

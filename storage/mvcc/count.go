@@ -2,8 +2,9 @@ package mvcc
 
 import "sync"
 
-// Each page of a paged list reports how many keys remain. Counting them anew for each page would take n²/(page size)
-// steps for n keys. But all pages are read at the same revision, so each page can cache the count for the next page.
+// Each page of a paged list reports how many keys remain. Counting the remaining keys for every page would take
+// n²/(page size) steps for n keys. All pages are read at the same revision, so each page instead caches the count for
+// the next page.
 //
 // After a page that ends with key k, the next page covers [k+"\x00", end). Its count is the previous count minus the
 // number of keys returned.

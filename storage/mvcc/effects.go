@@ -142,8 +142,8 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-// effectFields describes the fields of each kind of effect: n is a number, and b is a byte string. It omits the rows of
-// effectRecords.
+// effectFields lists the fields of each kind of effect, with one letter per field: n for a number, and b for a byte
+// string. The entry for effectRecords covers only the fields before its variable number of rows.
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",
