@@ -74,8 +74,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// Keep the metaUnfinished row until a batch reaches the revision of the partly written entry. After a restart, the
-	// log is replayed, and earlier entries can be applied before that one.
+	// Keep the metaUnfinished row until the partly written entry has been applied. After a restart, the replay of the
+	// log may first apply earlier entries, and their batches must not delete the row.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

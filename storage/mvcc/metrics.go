@@ -41,7 +41,7 @@ func (s *Store) Stats() Stats {
 // versionBytes returns the size of the two rows that store a version (see doc.go). The data row ('k') holds the key and
 // the record. The row in the revision index ('r') holds the key again.
 func versionBytes(key []byte, record int) int64 {
-	const fixed = 2*tablePrefixLen + 24 // 24 bytes hold the revisions and the key terminators.
+	const fixed = 2*tablePrefixLen + 24 // The revisions and the key terminators take 24 bytes.
 	return int64(fixed + 2*len(key) + record)
 }
 
@@ -53,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Publish the size as a single value. If readers computed Written - freed themselves, they could combine an old
-	// value of one counter with a new value of the other, and get a size that exceeds the quota.
+	// Store the difference, so that readers load a single value. If they loaded Written and freed separately, they
+	// could pair a new value with an old one, and wrongly find the quota exceeded.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

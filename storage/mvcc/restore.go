@@ -66,7 +66,7 @@ func (r *Restore) Version(v *Version) error {
 		return err
 	}
 	if !v.Tombstone && v.Head.Lease != 0 {
-		// If a later version detaches the key, settleAttachments deletes this row.
+		// Attach the key to its lease. settleAttachments deletes this row if a later version detaches the key.
 		r.keyBuf = g.attachKey(r.keyBuf[:0], v.Head.Lease, v.Key)
 		if err := r.set(r.keyBuf, nil); err != nil {
 			return err
@@ -165,7 +165,7 @@ func (r *Restore) attach(g GroupID) error {
 	if err != nil {
 		return err
 	}
-	var joined int64 // the last lease recorded in core; leases arrive in sorted order
+	var joined int64 // The lease that was last recorded in core. The leases arrive in sorted order.
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil
@@ -175,9 +175,9 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the lease attachments ('a' rows) of keys that were later detached or deleted. It
-// calls fn with the lease of each remaining attachment.
-// REQUIRES: the rows are committed.
+// settleAttachments deletes the stale lease attachments ('a' rows), whose keys were detached or deleted by a later
+// version. It calls fn with the lease of each remaining attachment.
+// REQUIRES: the restored rows are committed.
 func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {

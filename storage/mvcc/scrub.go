@@ -26,15 +26,15 @@ func (s *Store) HasScrubbed(rev int64) bool {
 	return done >= rev || !s.ScrubPending()
 }
 
-// Scrubbed returns the revision up to which [Store.Scrub] has deleted compacted versions. Older versions may be
-// missing.
+// Scrubbed returns the revision up to which [Store.Scrub] has deleted compacted versions. A read below that revision
+// could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which the store is sure to be complete. Scrub has deleted no version that
+// CompleteFrom returns the lowest revision at which reads are sure to be complete: Scrub has deleted no version that
 // was current at or after that revision.
 //
-// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. To check a read, call CompleteFrom
-// afterwards: a read at or above the result has missed no version.
+// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller can read first and call
+// CompleteFrom afterwards. If the read's revision is at least the result, the read has missed no version.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -84,7 +84,7 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	}()
 	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
 	if from >= target {
-		return true, nil // A snapshot has replaced the rows; nothing is left to scrub.
+		return true, nil // A snapshot has replaced the store's rows, and left nothing to scrub.
 	}
 	if s.partlyScrubbed.Load() {
 		last = from
@@ -114,9 +114,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. Each step leaves the rows that a compaction at the step's last
-// revision would keep, including that revision's tombstones (doc.go, invariant 4). So if the member restarts in the
-// middle of a round, the store is readable from the last finished step's revision onwards.
+// scrubRound scrubs a range of revisions in steps. After each step, the store holds the rows that a compaction at the
+// step's last revision would keep, including the tombstones at that revision (doc.go, invariant 4). So even if the
+// member restarts in the middle of a round, the store can be read at that revision and above.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -138,8 +138,8 @@ type scrubRound struct {
 	// keptBytes counts the bytes that this round has passed to the [Keeper]. If it exceeds maxBytes, the round starts
 	// over with fewer changes.
 	keptBytes, maxBytes int64
-	// tombstones holds the key deletions at the last scrubbed revision. Their rows are removed only when the scrub
-	// moves on to a later revision.
+	// tombstones holds the deletions that were made at the last scrubbed revision. Their tombstone rows stay until the
+	// scrub moves on to a later revision.
 	tombstones []*scrubChange
 }
 
@@ -182,16 +182,17 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
 var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
 
-// withinKeeperLimit calls fn with the number of changes that the round should examine, which is at most limit. If fn
-// returns errTooMuch, the round would exceed [Keeper.MaxRoundBytes], and withinKeeperLimit retries with a lower number.
+// withinKeeperLimit calls fn, passing it the number of changes to examine, which is at most limit. fn returns
+// errTooMuch if the round would exceed [Keeper.MaxRoundBytes]. withinKeeperLimit then calls fn again with a lower
+// number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
 	}
 	s, bytes := r.store, r.keeper.MaxRoundBytes()
 	for n := limit; ; {
-		// s.roundChanges estimates how many changes fit in the Keeper's limit. The estimate comes from earlier
-		// attempts, and assumes that versions have similar sizes.
+		// s.roundChanges is an estimate, based on earlier attempts, of how many changes fit in Keeper.MaxRoundBytes. It
+		// assumes that versions have similar sizes.
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
@@ -301,8 +302,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// Set c.tombstone only if the deletion is the key's last change in this revision. Otherwise the key's next
-		// change replaces the tombstone, which is then removed like any other replaced version.
+		// Mark a deletion only if it is the key's last change in this revision. If the revision changes the key again,
+		// the scrub removes the tombstone as the version that this next change replaced.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

@@ -27,9 +27,8 @@ type Store struct {
 	// scrubbing is the revision up to which Scrub has started to delete versions. It advances before the deletion, and
 	// scrubbed advances after it. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while [Store.Scrubbed] reports a revision that is only partly scrubbed. A revision with too
-	// many changes for one batch is scrubbed in several steps, and the first step already records it as scrubbed
-	// (scrublong.go).
+	// partlyScrubbed is set while the revision that [Store.Scrubbed] returns is not fully scrubbed yet. This happens if
+	// the revision has so many changes that it takes several steps (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
@@ -128,8 +127,9 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes each compaction wait for a call of [Store.Compact], which gives the other groups time to reach
-// the compaction's revision. By default, a compaction takes effect as soon as the store applies its log entry.
+// DeferCompactions makes compactions take effect only when [Store.Compact] is called. The caller can thus wait until
+// the other groups have reached the compaction's revision. By default, a compaction takes effect as soon as the store
+// applies its log entry.
 //
 // DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {

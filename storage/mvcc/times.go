@@ -10,11 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// In each busy group, the sequencer records the time of a revision about once a second (storage/evaluate). A revision
-// without a recorded time was made at most a second after the nearest earlier revision that has one.
+// In each group that receives writes, the sequencer records the time of a revision about once a second (see
+// storage/evaluate). Any other revision was created at most a second after the last recorded time before it.
 //
-// The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go
-// backwards when the sequencer changes.
+// The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go backwards
+// when the sequencer changes.
 
 // Moment is a revision and the time of its creation.
 type Moment struct {
@@ -115,7 +115,7 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	return m, ok, errors.Join(err, merr)
 }
 
-// timesSlack delays the deletion of old revision timestamps, so that many are deleted at once.
+// timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
 // ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be read. The
@@ -145,7 +145,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 		err = cerr
 	}
 	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
-		return err // There is nothing to delete, or too little (see timesSlack).
+		return err // No timestamp has expired, or it is too early to delete the expired ones (see timesSlack).
 	}
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {
 		return fmt.Errorf("mvcc: cannot delete old revision timestamps: %w", err)

@@ -42,7 +42,8 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
 	isAheadOfCore bool
-	// isUndecided is set if versions are missing, and a compaction that core has not applied yet may explain that.
+	// isUndecided is set if a key's versions are not consecutive, but the cause may be a compaction that the core group
+	// has not applied yet. Verify then returns ErrUnfinished.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -67,11 +68,12 @@ type version struct {
 var ErrUnfinished = errors.New("mvcc: the member stopped while applying a change; " +
 	"start the member so that it finishes the change, then stop the member and try again")
 
-// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
-// returns an error only if something cannot be read, or ErrUnfinished if the rows cannot be judged yet.
+// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation.
+// Violations do not cause an error. Verify returns an error if a read fails, and ErrUnfinished if a partly applied
+// change prevents the check.
 //
-// ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses
-// little memory.
+// ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses little
+// memory.
 func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
 		return Rows{}, ErrUnfinished
@@ -88,8 +90,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Search the revision index ('r' rows) for stray rows, unless every row has already been matched to a
-			// stored version. v.revsFound counts the matched rows.
+			// Look for rows of the revision index ('r') that refer to no stored version. There can be none if the pass
+			// over the versions has already found every row of the index.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -210,7 +212,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 	return v.checkHasRevsRow(user, rev)
 }
 
-// consistent reports whether the numbers in the version's head agree with each other.
+// consistent reports whether the version's create revision, mod revision and version number agree with each other.
 func (v *version) consistent() bool {
 	return v.Create > 0 && v.Version > 0 && v.Create <= v.Mod &&
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
@@ -220,11 +222,12 @@ func (v *version) consistent() bool {
 func (v *verifier) checkPredecessor(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
-		return // a bad record, which was already reported
+		return // One of the two versions cannot be decoded. dataRow has already reported that.
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// A migration that skips versions compacts them in the same change, but only core records the compaction.
+			// This might not be damage. A migration can skip versions, and then compacts the store in the same
+			// multi-group change. Only core records that compaction, and core has yet to apply it.
 			v.isUndecided = true
 			return
 		}
@@ -232,8 +235,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted, and Scrub has yet to delete it. A migration may have skipped versions
-		// between the older and the newer one, so the two need not be consecutive.
+		// The older version is compacted, and Scrub has yet to delete it. Do not compare the two versions: a migration
+		// may have skipped others between them.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -414,8 +417,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version most recently passed to fn. A pending BulkDelete may have deleted it without writing a
-	// tombstone yet. If so, the closure below passes fn a synthetic tombstone, which has no sub-revision.
+	// last is the version that was most recently passed to fn. If a pending BulkDelete has deleted that version, the
+	// tombstone may be missing. The closure below then makes one up, without a sub-revision, and passes it to fn.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

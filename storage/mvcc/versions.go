@@ -123,8 +123,8 @@ func (s *Store) eachRow(
 // deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: check for pending deletes again after FinishDeletes. A snapshot may have been applied in the meantime,
-		// and its rows may lack the tombstones.
+		// NB: the loop checks again after each call of FinishDeletes, because a snapshot may have replaced the store's
+		// rows in the meantime. The new rows may lack the tombstones that FinishDeletes wrote.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

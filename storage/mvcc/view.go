@@ -53,8 +53,8 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 	return v, nil
 }
 
-// wholeIters returns one iterator per store, over all of the store's rows. All the iterators see the same state of the
-// database. wholeIters first writes the tombstones that pending bulk deletes still lack, up to revision rev.
+// wholeIters returns one iterator per store, covering all of that store's rows. All the iterators see the same state of
+// the database. Before it opens them, wholeIters completes the pending bulk deletes up to revision rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
@@ -99,8 +99,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// v.Compacted must cover every compaction whose deletions the view can see. s.Compacted() and scrubbed cover
-		// this store's, because both are read after the view was opened.
+		// The view lacks the versions that were scrubbed before it was opened, so v.Compacted must be at least the
+		// revision of that scrub. s.Compacted() and scrubbed are high enough for this store, because both are read
+		// after the view was opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

@@ -175,7 +175,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 // eachVersion calls fn for each version that w visits. While fn processes one batch of versions, another
 // goroutine reads the next batch.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // Keep the parent context: it may report an error before its child does.
+	caller := ctx // The caller's context may report an error before the child context below does.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)
@@ -183,7 +183,7 @@ func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 		// Allocate the full capacity, to avoid copying on growth. Unused pages are never touched.
 		free <- &rowBatch{data: make([]byte, 0, maxBatchBytes)}
 	}
-	var failed error // set before full is closed
+	var failed error // The goroutine below sets failed before it closes the channel.
 	go func() {
 		defer close(full)
 		r := newBatcher(w)

@@ -42,14 +42,14 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys, if set, takes the place of storeWalk.revs. It yields the keys that a pending [BulkDelete] has deleted, but
-	// that have no tombstone yet.
+	// keys, if set, is iterated instead of the revision index (storeWalk.revs). It yields the keys that a pending
+	// [BulkDelete] has deleted but whose tombstones are not written yet.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. A pending [BulkDelete] has yet
-// to write some of its tombstones. The walk yields these missing tombstones too, but only for the keys in span.
+// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. For the keys in span, the walk
+// also yields the tombstones that a pending [BulkDelete] has not written yet.
 //
 // A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
 // store is compacted beyond the start of the range.
@@ -96,10 +96,10 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// Number the unwritten tombstones of the bulk delete d, continuing from its last written one.
+		// Give the unwritten tombstones of d the sub-revisions that follow its last written tombstone.
 		//
-		// NB: the numbering does not count the unwritten tombstones of keys before span, so the sub-revisions can be
-		// too low. The tombstones still sort correctly among the other changes.
+		// NB: these sub-revisions can be lower than the final ones, because d may also have unwritten tombstones for
+		// keys before span. That does not affect the order of the walk.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -41,8 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Use twice the keepalive timeout of the dialing side, so that a member that was paused can still receive
-		// the answers to its calls. The longer timeout does not delay recovery: when the member dials again, the new
+		// Wait twice as long as the dialing side before closing a silent connection. A member that was paused can then
+		// still receive the answers to its calls. This does not delay recovery: when the member dials again, the new
 		// connection replaces the dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
@@ -388,10 +388,10 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // This answer is queued, although an earlier one did not fit.
+			continue // An earlier answer did not fit in the queue, but this one did.
 		}
 		if r.kind == recordFailure {
-			s.cut() // Even the failure cannot be queued. The caller gets ErrUnknown.
+			s.cut() // Not even an error fits in the queue, so close the connection. The caller gets ErrUnknown.
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.
@@ -403,13 +403,13 @@ func (s *inbound) answer(answers []record) {
 func (s *inbound) fail(id uint64, f failure) error {
 	err := s.out.push(f.record(id), false)
 	if err != nil {
-		s.cut() // The caller gets ErrUnknown.
+		s.cut() // Close the connection instead, so that the caller gets ErrUnknown.
 	}
 	return err
 }
 
-// repliesTaken stops counting the answers in batch against Config.MaxCalls. The writer calls it after taking batch from
-// the outbox.
+// repliesTaken is called by the writer after it has taken batch from the outbox. The calls that batch answers then no
+// longer count against Config.MaxCalls.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -444,8 +444,8 @@ type limitedConn struct {
 	slot *entrance.Slot
 }
 
-// SetDeadline detects the end of the handshake: gRPC sets a deadline on an accepted connection, and
-// clears it once the connection is set up.
+// SetDeadline sets the deadline, and marks the connection as established if t is zero. gRPC sets a deadline for the
+// handshake, and clears it when the handshake is done.
 func (c *limitedConn) SetDeadline(t time.Time) error {
 	if t.IsZero() {
 		c.slot.MarkEstablished()

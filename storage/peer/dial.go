@@ -53,8 +53,8 @@ type DialConfig struct {
 	Timeout time.Duration
 }
 
-// canReach reports whether c.Addr is set and can be the source address of a connection to host. It returns
-// false if one of the two is an IPv4 address and the other is an IPv6 address.
+// canReach reports whether c.Addr can be the source address of a connection to host. It returns false if c.Addr is not
+// set, or if host is an IP address of the other family (IPv4 or IPv6).
 func (c DialConfig) canReach(host string) bool {
 	to, err := netip.ParseAddr(host)
 	return c.Addr.IsValid() && (err != nil || to.Unmap().Is4() == c.Addr.Unmap().Is4())
@@ -123,7 +123,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	case secure && d.cfg.TLS != nil:
 		config = d.cfg.TLS()
 		if config.ServerName == "" {
-			config.ServerName, _, _ = strings.Cut(u.Hostname(), "%") // without an IPv6 zone
+			config.ServerName, _, _ = strings.Cut(u.Hostname(), "%") // Strip any IPv6 zone.
 		}
 		config.NextProtos = []string{"h2"}
 	case secure:
@@ -263,7 +263,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 	)
 	defer func() {
 		cancel()
-		pinging <- struct{}{} // Wait for the last ping.
+		pinging <- struct{}{} // Wait until the ping in flight, if any, has returned.
 	}()
 	for {
 		select {

@@ -96,7 +96,8 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 		return mem.BufferSlice{mem.NewBuffer(buf, pool)}
 	}
 
-	// Build the frame from parts that alternate between a slice of buf and a large payload.
+	// Large payloads are not copied into buf. The frame consists of slices of buf, with the large payloads between
+	// them.
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)

@@ -35,11 +35,11 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice holds the latest notice that arrived while nextNotice was pinned (see noticePinned).
 	newerNotice notice
-	// noticePinned keeps a new notice from replacing nextNotice. It is set when a frame has to leave out nextNotice
-	// because earlier records are still queued.
+	// noticePinned keeps a new notice from replacing nextNotice. A notice is sent only after all records that were
+	// queued before it, so each replacement moves it to the back of the queue. Without pinning, a busy connection might
+	// never send a notice.
 	//
-	// A notice is sent only after all records that were queued before it. Without pinning, a steady stream of notices
-	// could keep replacing each other, and none would be sent.
+	// noticePinned is set when a frame goes out without nextNotice, because earlier records are still queued.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while outbox.timer is running for records
 	// that can be delayed (see outbox.push).
@@ -120,8 +120,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. Records of kind recordCancel are exempt from maxMessages and maxBytes, and
-	// those of kind recordFailure are exempt from maxBytes. Records of both kinds are few and small.
+	// An empty queue accepts any record. A recordCancel is exempt from both limits, and a recordFailure is exempt from
+	// maxBytes. This is safe because such records are few and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -242,16 +242,17 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing is left to send, not even a [notice]. With the queue empty, every notice was due, so takeNoticeLocked
-		// has taken the newest and discarded any other.
+		// The queue is empty, and no [notice] is left either: all notices were due, so takeNoticeLocked has returned
+		// the newest and discarded the rest.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that is due. If none is due, it pins nextNotice, if there is
-// one, and returns false.
+// takeNoticeLocked removes and returns the newest [notice] that is due, meaning that all records queued before it have
+// been taken. If no notice is due, it returns false, and protects any waiting notice from being replaced (see
+// noticePinned).
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

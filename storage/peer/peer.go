@@ -72,7 +72,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		failures:    map[string]string{},
 	}
 	for _, why := range [...]string{dropUnconnected, dropFull, dropLong} {
-		t.metrics.dropped.WithLabelValues(formatID(id), why) // Export the series at zero.
+		t.metrics.dropped.WithLabelValues(formatID(id), why) // Create the series now, so that it is exported as 0.
 	}
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	return p
@@ -134,8 +134,8 @@ func (p *peer) run() {
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
-		// (callback.go) breaks. We could not dial that peer before, so a refused connection does not show that it is
-		// down. The delay gives the peer time to dial us again.
+		// (callback.go) breaks, to give the peer time to dial us again. Dialing such a peer failed even while it was
+		// up, so a refused connection does not prove that it is down.
 		graceDeadline time.Time
 	)
 	for {
@@ -180,8 +180,8 @@ func (p *peer) sleep(d time.Duration) bool {
 	case <-p.kicks:
 	default:
 	}
-	// Always wait for the minimum pause. Calls of peer.kick may come as fast as connections fail, and would otherwise
-	// cause a tight redial loop.
+	// Wait for the minimum pause even if peer.kick is called. Every failed connection may cause such a call, which
+	// would otherwise lead to a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()

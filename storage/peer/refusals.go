@@ -19,7 +19,7 @@ var errHandshake = errors.New("peer: the TLS handshake failed")
 // refusals throttles the log lines about refused connections. It allows one line per host and reason in each period. A
 // refused member retries twice a second, and would otherwise flood the log.
 type refusals struct {
-	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
+	mu      sync.Mutex // mu guards the fields below. No other lock is taken while it is held.
 	began   time.Time
 	logged  []refusal
 	skipped int
@@ -29,7 +29,7 @@ type refusal struct{ host, reason string }
 
 // allow reports whether to log a refusal, and how many refusals were suppressed since the last logged one.
 func (r *refusals) allow(now time.Time, from net.Addr, reason error) (skipped int, ok bool) {
-	host, _, _ := net.SplitHostPort(from.String()) // A Unix socket has no host.
+	host, _, _ := net.SplitHostPort(from.String()) // host is empty for a Unix socket.
 	this := refusal{host, reason.Error()}
 	r.mu.Lock()
 	defer r.mu.Unlock()

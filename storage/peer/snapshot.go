@@ -108,8 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for a snapshot, by dialing or by asking for a callback.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If raft messages use a connection that the peer dialed at this member's request (a [callback]), try a callback
-	// first for the snapshot too.
+	// If the current connection to the peer is a [callback], dialing probably fails. In that case, ask for a callback
+	// first.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -185,7 +185,7 @@ const snapshotErrorInterval = 10 * time.Minute
 // other groups may succeed in between, so a success does not reset the throttle.
 type snapshotErrors struct {
 	mu   sync.Mutex
-	last map[uint64]loggedError // by sender
+	last map[uint64]loggedError // keyed by the sender's member ID
 }
 
 type loggedError struct {

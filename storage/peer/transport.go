@@ -63,16 +63,17 @@ type Config struct {
 	// FirstState is a short description of the cluster's initial state. It is sent in the greeting that opens a
 	// connection to another member.
 	FirstState string
-	// AdmitFirstState, if set, checks the FirstState of a connecting member. It is not called for an empty FirstState.
-	// If it returns an error, the member is refused with ErrClusterMismatch.
+	// AdmitFirstState, if set, checks the description of the cluster's initial state that a connecting member sends
+	// (see FirstState). It is not called if the description is empty. If it returns an error, the member is refused
+	// with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of a frame together. It must not block, and is not called concurrently
 	// for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. If another member then asks this one to dial it (a callback), this
-	// member does so only over TLS.
+	// TLSOnly is set if all Listeners use TLS. This member then also insists on TLS when it dials another member at
+	// that member's request (a callback).
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -114,7 +115,7 @@ type Config struct {
 	MaxChunkBytes int
 }
 
-// The defaults.
+// The default values of Config's fields.
 const (
 	defaultDialTimeout       = 2 * time.Second
 	defaultRedialMin         = 20 * time.Millisecond
@@ -275,16 +276,16 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only
-// by asking it to call back (callback.go).
+// addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only by
+// asking it to call back (callback.go).
 //
-// A peer is unknown if it joined the cluster while this member was away. If the peer has become the leader, this
-// member must be able to answer it. Otherwise this member could never learn the peer's URLs.
+// This is needed for a peer that joined the cluster while this member was away. If that peer is now the raft leader,
+// this member must answer its messages in order to catch up. Only by catching up does it learn the peer's URLs.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// If this member has no peers yet, it is still joining the cluster, so do not add the peer. This member will soon
-	// learn every peer's URLs, and can then dial the peers itself.
+	// A member without any peers is still joining the cluster. It need not add the unknown peer, because it will soon
+	// learn the URLs of all peers.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

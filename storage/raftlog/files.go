@@ -93,8 +93,8 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest segment that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry after Stored.Begins. The segment numbers never decrease. While the log
-	// is being loaded, an entry that has not been found has segment 0.
+	// entries holds the location of each entry after Stored.Begins, in index order. A later entry is never in an older
+	// segment. While the log is being loaded, the segment number is 0 for an entry that has not been found yet.
 	entries []place
 }
 
@@ -317,7 +317,7 @@ func (f *Files) reader(s *segment) (engine.File, error) {
 		s.reader = file
 	}
 	f.mu.Unlock()
-	if other != nil { // Another reader has opened it meanwhile.
+	if other != nil { // Another goroutine has opened the file meanwhile.
 		return other, file.Close()
 	}
 	return file, nil
@@ -345,7 +345,7 @@ func (f *Files) Write(changes []Change, sync bool) error {
 	if f.failed {
 		runtime.Goexit() // An earlier failure has already called Config.Fatal.
 	}
-	f.failed = true // The flag stays set if the write fails.
+	f.failed = true // Cleared below if the write succeeds.
 	if err := f.write(changes, sync); err != nil {
 		f.cfg.Fatal(fmt.Errorf("raftlog: cannot write to %s: %w", f.cfg.Dir, err))
 		runtime.Goexit()

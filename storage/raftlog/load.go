@@ -75,8 +75,9 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's directory entry might not be durable yet. Write the record again, and then sync.
-	// A sync alone is not enough: after a failed sync, the kernel does not try to write the same pages again.
+	// The last record and the file's directory entry might not be durable yet. Write the record again, and then sync. A
+	// sync alone is not enough: if an earlier sync failed, the kernel considers the record's pages clean, and does not
+	// write them again.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -106,9 +107,9 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. The segments before a
-			// gap are obsolete: they were removed after the first record of s was written. They reappeared because a
-			// crash undid some of the removals.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. A gap means that the
+			// segments before it became obsolete after s was started. They are still here only because a crash
+			// interrupted or undid their removal.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

@@ -136,7 +136,7 @@ type item struct {
 
 // recordReader reads records from a segment. It returns errBadRecord for an incomplete one.
 type recordReader struct {
-	in io.Reader // buffered
+	in io.Reader // in is a buffered reader.
 	id uint64
 	// offset is the file offset of the next read.
 	offset int64

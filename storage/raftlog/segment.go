@@ -60,8 +60,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record of about the given size, in a new segment if needed. It also adds the record's first
-// items: every log's state at the start of a segment, and otherwise the truncations that are not on disk yet.
+// beginRecord begins a record of about the given size, in a new segment if needed. In the first record of a segment, it
+// writes the state of every log. In any other record, it writes the truncations that are not on disk yet.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -133,7 +133,7 @@ func (f *Files) beginSegment() error {
 		s.number = f.segments[n-1].number + 1
 	}
 	var id [idBytes]byte
-	_, _ = rand.Read(id[:]) // It never fails.
+	_, _ = rand.Read(id[:]) // rand.Read never fails.
 	s.id = binary.BigEndian.Uint64(id[:])
 	if old := f.takeObsolete(0); old != nil {
 		s.size = old.size
@@ -178,7 +178,7 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 			return true
 		})
 		if err != nil {
-			continue // The error is reported if these entries are ever read.
+			continue // Do not copy this log. A later read of its entries reports the error.
 		}
 		changes = append(changes, c)
 		left -= bytes

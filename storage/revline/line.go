@@ -18,8 +18,8 @@ type Sink interface {
 	// PublishBulk is like Publish, for one revision that deletes many keys at once. These keys are passed as spans, and
 	// have no entries in events. The sink can read their delete events from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored tells the sink that the closed revision has jumped to the given revision. The events that the jump
-	// skipped were not published.
+	// Restored tells the sink that the closed revision has jumped to the given revision. The sink does not receive the
+	// events of the revisions that were skipped.
 	Restored(revision int64)
 }
 
@@ -69,9 +69,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that this member has applied from its last epoch as the sequencer. It is set
-	// when that epoch ends, and rises if more of the epoch's revisions are applied afterwards. A later sequencer hands
-	// out only greater revisions. ownRevision is 0 while this member is the sequencer.
+	// ownRevision is the greatest revision that this member handed out in its last epoch and has also applied. Later
+	// sequencers hand out only greater revisions. ownRevision is 0 during the epoch, and is set when the epoch ends. It
+	// can still rise after that, as outstanding revisions are applied.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
 	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
@@ -93,8 +93,8 @@ type Line struct {
 // groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are the last applied index and revision. epoch comes from the last applied fence, the log
-	// entry with which a new sequencer takes over.
+	// index and revision are the group's last applied log index and revision. epoch is the epoch of the last fence that
+	// the group has applied.
 	index    uint64
 	revision int64
 	epoch    uint64
@@ -176,14 +176,13 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		if l.seenRevision > l.revisionLocked() {
 			// This epoch is out of date: a newer sequencer has reported a revision that this member has not applied
-			// (see [Line.ObserveRevision]). If the epoch began, [Line.Closed] would wrongly report that revision as
-			// fully applied.
+			// (see [Line.ObserveRevision]). Beginning the epoch would wrongly advance [Line.Closed] to that revision.
 			return
 		}
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		l.clearLocked() // Drop any revisions that a group obtained after the previous epoch ended.
+		l.clearLocked() // Forget any revisions that Next handed out after the previous epoch ended.
 	})
 	return ok
 }
@@ -214,9 +213,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Track the revision only if group g is still in this member's epoch. If g has already entered a later sequencer's
-	// epoch, g will never apply this change. That sequencer may then hand out the same revision again, for a different
-	// change.
+	// Record the revision as outstanding only if group g is still in this member's epoch. Once a later sequencer has
+	// fenced g, g will never apply this change, and that sequencer may use the same revision for another change.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -289,14 +287,14 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end this member's epoch (its term as the sequencer) before handling the batch. The group has entered a
-		// later epoch, so the batch may come from the next sequencer. This member cannot tell which of that sequencer's
-		// revisions are still unapplied.
+		// NB: a later sequencer has taken over this group, so end this member's epoch before handling the batch. The
+		// batch may hold revisions from the later sequencer, and this member does not know which of that sequencer's
+		// other revisions are still unapplied.
 		l.endLocked()
 	}
 	if fenced {
-		// The batch begins with a fence, the log entry with which a new sequencer takes over. The group's outstanding
-		// revisions will never be applied, so forget them. The new sequencer may reuse their numbers.
+		// The batch begins with a new sequencer's fence. After the fence, the group drops the entries of earlier
+		// epochs, so forget its outstanding revisions. The new sequencer may hand out the same revisions again.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -314,9 +312,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records a revision that this member assigned as the sequencer, but that was applied only
-// after its epoch ended. It raises [Line.Present], the greatest revision that a response may show, because this member
-// will still answer the request with that revision.
+// appliedAfterEpochLocked records that a revision from this member's epoch was applied after the epoch ended. The
+// member will still answer the request with that revision, so [Line.Present] must be raised to include it.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -403,9 +400,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// This member still acts as the sequencer, although a newer sequencer has reported the revision. Leave
-		// l.present unchanged until this member's epoch ends. A sequencer derives [Line.Closed] from l.present (see
-		// findClosedLocked), so raising it now could make revisions count as applied when they are not.
+		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Do not raise
+		// l.present until it ends. During the epoch, findClosedLocked derives the closed revision from l.present, and
+		// would count revisions as applied that this member has not applied.
 		return
 	}
 	l.raisePresent(revision)

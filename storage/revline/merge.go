@@ -67,9 +67,9 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's newly applied events to the merge. It removes the events up to revision closed (see
-// [Line.Closed]), and returns them as publications, in order. dropped reports whether queued events were discarded to
-// stay within maxBytes.
+// addAndTake adds a group's newly applied events to the merge. It then removes all events at or below the closed
+// revision (see [Line.Closed]), and returns them as publications, in order. dropped reports whether queued events were
+// discarded to stay within maxBytes.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -159,8 +159,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the bulk deletes whose revision is at most closed, along with all events up to the last
-// of these deletes. Each revision that has a bulk delete gets its own [publication].
+// takeBulk removes the bulk deletes up to revision closed, and the queued events up to the last bulk delete's revision.
+// It returns them as publications, in order. Each revision with a bulk delete gets its own [publication].
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -243,12 +243,12 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if no event is at or below the closed revision. It also returns
-// the position up to which the caller may take events from that queue. The events before that position are at or below
-// the closed revision, and precede the events of all other queues.
+// next returns the queue that holds the oldest event, or nil if no event is at or below the closed revision. The caller
+// may take that queue's events up to, but not including, position end. These events are at or below the closed
+// revision, and are older than every event in the other queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Find the queue with the oldest event. end is the position of the earliest event in any other queue, but at most
-	// the start of revision closed+1.
+	// Find the queue with the oldest event. end starts at the first position of revision closed+1, and is lowered to
+	// the position of the oldest event in the other queues.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

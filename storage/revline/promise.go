@@ -45,9 +45,9 @@ func (l *Line) AddPromise(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// The list is full, so replace its newest promise. A promise is usable only once this member has applied
-			// the logs up to the promise's indexes. If the oldest were dropped instead, a member that always lags might
-			// lose every promise before it could use it.
+			// The list is full, so drop the newest promise to make room. The oldest promise is the closest to becoming
+			// usable, because it needs the lowest log indexes. If it were dropped instead, a member that always lags
+			// might never get to use any promise.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)

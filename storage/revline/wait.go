@@ -135,18 +135,18 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 // HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
 // to the given revision.
 //
-// It returns false while the member is still the sequencer. It also returns false if the revision is above the last one
-// that the member applied from its own epoch. A later sequencer may have made changes above that point.
+// It returns false while the member is still the sequencer. It also returns false for a revision above the last one
+// that the member both handed out and applied, because a later sequencer may have used such a revision.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Later sequencers assign only revisions above l.ownRevision, so this member knows of every change up to that
-	// revision. It has applied each of those changes, except the ones that are still listed as outstanding.
+	// Up to l.ownRevision, no later sequencer can have added a change. So this member has applied every change up to
+	// that revision, except those that are still outstanding.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
 // CompleteRevision returns a revision up to which this member has applied every change in the given groups. The result
-// lies between Closed and Present. CompleteRevision assumes that each group's revisions increase in log order.
+// is at least [Line.Closed] and at most [Line.Present]. It relies on each group applying its changes in revision order.
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

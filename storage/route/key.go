@@ -24,8 +24,8 @@ func ParsePrefix(s string) (Prefix, error) {
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
 // ResourceOf returns the path of a key's resource, such as "pods", in the same form as PathOf. It returns nil for a key
-// outside the prefix. isObject is false for the resource's bare path, such as /registry/pods. ResourceOf does not
-// allocate.
+// outside the prefix. isObject is false if the key ends with the resource's path, as /registry/pods does. ResourceOf
+// does not allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {

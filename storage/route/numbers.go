@@ -28,7 +28,7 @@ func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 		return nil, nil
 	}
 	var numbers Numbers
-	seen := map[string]string{} // maps each path to the entry that named it
+	seen := map[string]string{} // seen maps each path to the entry that named it.
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
 		resource, number, ok := strings.Cut(s, "#")

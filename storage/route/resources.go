@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources gives a number to each Kubernetes resource that a [Table] routes to a raft group other than the core group.
-// All other keys share the number [Other], so the set of numbers does not depend on the keys that clients write. A
-// Resources value is immutable, and is safe for concurrent use.
+// Resources numbers the Kubernetes resources that a [Table] routes to groups other than core. All remaining keys share
+// the number [Other], so clients cannot add numbers by writing new keys. A Resources value is immutable, and is safe
+// for concurrent use.
 type Resources struct {
 	table *Table
 	names []string

@@ -25,8 +25,8 @@ func DefaultWeights() Weights {
 
 // Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
-	// Keep this list to twelve keys. The model's sort is always stable, but etcd's is stable only for up to twelve
-	// elements.
+	// Do not add a thirteenth key. etcd's sort is stable only for up to twelve elements. The model's sort is always
+	// stable, so the two could order ties differently.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),
@@ -293,12 +293,12 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops may put and the spans that ops may delete. ok is false if etcd's API refuses ops.
+// writes returns the keys that ops may put and the spans that ops may delete. ok is false if etcd would refuse ops.
 //
-// etcd refuses a txn that puts a key twice. It also refuses a put of a key that is deleted:
-//   - at the same level of nesting,
+// etcd refuses a txn that puts a key twice. It also refuses a txn that puts and deletes the same key, if the delete is:
+//   - at the same level of nesting as the put,
 //   - at an outer level, or
-//   - by an earlier nested txn. A delete by a later nested txn is allowed.
+//   - in an earlier nested txn. A delete in a later nested txn is allowed.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })

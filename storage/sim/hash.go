@@ -21,9 +21,9 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on how far the store was compacted when the hash was computed. If the last compaction was at the
-	// requested revision, the store may return a hash that it saved earlier. In that case, try every past compacted
-	// revision.
+	// A hash depends on the compacted revision at the time when the hash was computed. If the requested revision is
+	// that of the last compaction, the store may answer with a hash that it saved earlier. In that case, accept the
+	// hash for any compacted revision that the store has had.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -42,9 +42,9 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash includes a compacted change only if that change is still the current version of its
-	// key at the anchor revision. Normally the anchor is the requested revision. If the store is empty at that
-	// revision, the anchor is the compacted revision instead.
+	// As in etcd, a change at or below the compacted revision is hashed only if it is its key's current version at a
+	// reference revision, the anchor. The anchor is the requested revision, or the compacted revision if no key exists
+	// at the requested one.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted
@@ -53,8 +53,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Hash only the changes up to the requested revision. A compacted change counts only if it is its key's current
-		// version at the anchor revision.
+		// Skip the changes after the requested revision. Also skip a compacted change, unless it is its key's current
+		// version at the anchor revision (see above).
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

@@ -43,16 +43,17 @@ type change struct {
 type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Quirks reproduces two deviations of etcd 3.7 from its API documentation:
+	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
 	//   - Keys-only responses omit leases.
-	//   - If a range has no sort order, its limit is applied in key order, before sorting.
+	//   - If a range has a sort target but no sort order, only the first limit+1 keys in key order are sorted.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.
 	revision int64
 	// compacted is the revision of the last compaction, or -1 if there was none.
 	compacted int64
-	// compactions starts with -1, followed by the revision of each compaction.
+	// compactions lists every compacted revision that the store has had, oldest first. The first element is -1, for the
+	// time before any compaction.
 	compactions []int64
 	// history holds every change in order. This includes the changes of the running txn, at revision+1.
 	history []change

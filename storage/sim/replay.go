@@ -80,7 +80,7 @@ func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the store's last revision; later calls are ignored. 0 means no limit.
+	// UpTo is the store's last revision, or 0 for no limit. Calls that belong to a later revision are ignored.
 	UpTo int64
 	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
 	// accounts for. Witness may be nil if there are no such revisions.
@@ -171,8 +171,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether res shows that op changed a key. It is always false for a LeaseRevoke, because that answer
-// does not mention deleted keys.
+// changes reports whether op changed a key, judging by its result res. It always returns false for a LeaseRevoke, whose
+// result does not list the deleted keys.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -242,8 +242,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost in the crash, but a call that ended after the crash might still have returned it. Discard
-	// each such call, and all later calls of its worker.
+	// The crash lost this revision, but a call that ended after the crash may have returned it. The model cannot check
+	// such a call, so discard it and all later calls of the same worker.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -288,8 +288,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no unanswered call produces the store's events at revision %d:\n%s", revision, want)
 }
 
-// place checks and dequeues the calls that could have run at the model's current revision. It takes each worker's calls
-// in order, and stops at the worker's first call that needs a later revision or might have created one.
+// place checks the queued calls that could have run at the model's current revision, and removes them from the queues.
+// It goes through each worker's calls in order, and stops at the first call that may belong to a later revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -338,8 +338,8 @@ func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
-	// Try each compacted revision that may have been in force during the call. A read that overlaps a Compact call need
-	// not see the compaction. This holds even if the read returned a later revision than Compact did.
+	// Try each compacted revision that may have been in force during the call. A read that runs concurrently with a
+	// Compact call may miss the compaction, even if the read's response has a higher revision than Compact's response.
 	for _, last := range slices.Backward(r.compacted) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break

@@ -170,7 +170,7 @@ func decodeLease(b []byte) (l Lease, err error) {
 			l.TTL = int64(v)
 		case fieldRemaining:
 			l.Remaining = int64(v)
-		default: // a field of a newer etcd
+		default: // Ignore fields that newer etcd versions add.
 		}
 	}
 	return l, nil

@@ -234,7 +234,7 @@ func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxR
 		}
 		maxRevision = max(maxRevision, v.Rev.Main)
 		if len(v.Key) == 0 {
-			return nil // a revision without changes
+			return nil // This row only records a revision that changed no key.
 		}
 		return fn(&v)
 	})

@@ -8,5 +8,5 @@ import (
 // enableReadahead turns readahead back on for the memory-mapped file; bbolt turns it off. The whole file will be read,
 // and without readahead each uncached page would cost a disk request.
 func enableReadahead(db *bbolt.DB, size int64) {
-	_, _, _ = unix.Syscall(unix.SYS_MADVISE, db.Info().Data, uintptr(size), unix.MADV_NORMAL) // It is only advice.
+	_, _, _ = unix.Syscall(unix.SYS_MADVISE, db.Info().Data, uintptr(size), unix.MADV_NORMAL) // A failure is harmless.
 }
