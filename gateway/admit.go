@@ -29,7 +29,7 @@ type admitter struct {
 }
 
 // admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
-// handler returns. The exception is a long list (see [admission.Visit.IsLongList]), which keeps them until its answer
+// handler returns. The exception is a wide list (see [admission.Visit.IsWideList]), which keeps them until its answer
 // is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.limiter == nil {
@@ -75,9 +75,9 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 			v.Leave()
 		}
 	}()
-	long := v.IsLongList()
+	wide := v.IsWideList()
 	share := cpuShare{visit: &v, noProcessor: true}
-	if long {
+	if wide {
 		if err := a.waitForProcessor(ctx, &v, req); err != nil {
 			return nil, err
 		}
@@ -106,10 +106,10 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 		return resp, err
 	}
 	v.RecordListSize(r.Count, int64(len(r.Kvs)), bytesOf(r))
-	if !long {
+	if !wide {
 		return resp, nil
 	}
-	// Encode a long list here instead of in gRPC, so that the work counts against the CPU limit for long lists (see
+	// Encode a wide list here instead of in gRPC, so that the work counts against the CPU limit for wide lists (see
 	// cpuShare).
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
@@ -135,11 +135,11 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a long list request holds a processor, that is, permission to use a CPU. Long lists share
+// cpuShare tracks whether a wide list request holds a processor, that is, permission to use a CPU. Wide lists share
 // half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list holds no processor. A short list never takes one.
+	// noProcessor is set while the list holds no processor. Only a wide list ever takes one.
 	noProcessor bool
 }
 
@@ -152,10 +152,10 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits until the list may use one of the processors that long lists share. It does nothing if the list is
-// short or already holds a processor.
+// acquire waits until the list may use one of the processors that wide lists share. It does nothing if the list is
+// not wide, or already holds a processor.
 func (s *cpuShare) acquire(ctx context.Context) error {
-	if !s.noProcessor || !s.visit.IsLongList() {
+	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil
 	}
 	err := s.visit.AcquireProcessor(ctx)
@@ -163,11 +163,11 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 	return err
 }
 
-// waitForProcessor blocks until a long list request may use the CPU. Only a limited number of long lists run at once
+// waitForProcessor blocks until a wide list request may use the CPU. Only a limited number of wide lists run at once
 // (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
 	// A linearizable list first waits for a quorum (ReadIndex), and only then takes a processor. Otherwise, during a
-	// loss of quorum, such lists would hold all the processors for long lists, and block serializable lists.
+	// loss of quorum, such lists would hold all the processors for wide lists, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
@@ -206,7 +206,7 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
-	if v.IsLongList() {
+	if v.IsWideList() {
 		if err := a.waitForProcessor(stream.Context(), &v, r); err != nil {
 			return err
 		}

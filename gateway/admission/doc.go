@@ -54,7 +54,7 @@
 // # Processors
 //
 // Seats limit memory use and the length of the disk's queue, but not CPU time: Go's scheduler does not distinguish
-// classes. So long lists (lists that take more than one seat) share half of the processors, with a minimum of one
+// classes. So wide lists (lists that take more than one seat) share half of the processors, with a minimum of one
 // ([Visit.AcquireProcessor]). They also yield periodically. On machines with few processors, cmd/pebbledash/app doubles
 // GOMAXPROCS, so that the kernel's scheduler helps to share the CPU.
 //

@@ -88,7 +88,7 @@ type Limiter struct {
 	gates    [numClasses]*gate
 	maxWidth int
 
-	// cpuSem limits how many long list requests can use a processor at once; see [Visit.AcquireProcessor].
+	// cpuSem limits how many wide list requests can use a processor at once; see [Visit.AcquireProcessor].
 	cpuSem chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.

@@ -104,14 +104,14 @@ func (v *Visit) LeaveTo(h *Handoff) {
 	}
 }
 
-// IsLongList reports whether the request is a list that takes more than one seat.
-func (v *Visit) IsLongList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
+// IsWideList reports whether the request is a list that takes more than one seat.
+func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits until a long list (see [Visit.IsLongList]) may use a processor. On success, the caller must
-// call ReleaseProcessor before sending data to the client. Long lists share half of the processors, which leaves the
+// AcquireProcessor waits until a wide list (see [Visit.IsWideList]) may use a processor. On success, the caller must
+// call ReleaseProcessor before sending data to the client. Wide lists share half of the processors, which leaves the
 // other half for urgent requests.
 //
-// REQUIRES: v.IsLongList().
+// REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {
 	select {
 	case v.limiter.cpuSem <- struct{}{}:
