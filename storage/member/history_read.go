@@ -100,7 +100,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
 	// For a single key, delay the call of begin until the first page of versions (see [window]) has been read. The
 	// header can then account for any versions that the history drops during that read.
-	begun := !spans[0].Single() || len(r.Start) > 0 || r.Namespace != ""
+	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
 	// measure finds out how far back the history reaches.
@@ -115,7 +115,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if err == nil && h.From > h.To {
 			err = ErrFromAfterTo
 		}
-		if err != nil || !begun {
+		if err != nil || delayBegin {
 			return err
 		}
 		if err := measure(); err != nil || r.Namespace == "" {
@@ -124,7 +124,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		spans, err = kh.namespace(ctx, whole, r.Namespace)
 		return err
 	})
-	if err == nil && begun {
+	if err == nil && !delayBegin {
 		err = begin(&h)
 	}
 	if err != nil {
@@ -155,13 +155,13 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 				if err := kh.hideStale(ctx, &w); err != nil {
 					return err
 				}
-				if !begun {
+				if delayBegin {
 					return measure()
 				}
 				return kh.checkNotDropped(oldExtent, whole, &h)
 			})
-			if err == nil && !begun {
-				begun, err = true, begin(&h)
+			if err == nil && delayBegin {
+				delayBegin, err = false, begin(&h)
 			}
 			if err != nil {
 				return err
