@@ -14,6 +14,7 @@
 //
 //	apiserver.go   a real kube-apiserver on top
 //	loads.go       puts, transactions and gets
+//	compare.go     the same, on all servers at once
 //	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
 //	proxies.go     puts through proxies, beside clients that do not read

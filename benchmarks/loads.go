@@ -63,14 +63,9 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	leader, err := server.Leader(ctx)
+	leader, err := prepareLeader(ctx, server, loads)
 	if err != nil {
 		return err
-	}
-	if workload.Reads(loads) {
-		if err := prepare(ctx, leader); err != nil {
-			return err
-		}
 	}
 	before, err := server.Usage()
 	if err != nil {
@@ -89,13 +84,11 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 				leftOut = true
 				continue
 			}
+			if err == nil {
+				err = c.checkLeader(ctx)
+			}
 			if err != nil {
 				return fmt.Errorf("%s at %s: %w", load.Name, shape, err)
-			}
-			if now, err := server.Leader(ctx); err != nil {
-				return fmt.Errorf("%s at %s: cannot find the leader: %w", load.Name, shape, err)
-			} else if now != leader {
-				return fmt.Errorf("%s at %s: the leader has changed", load.Name, shape)
 			}
 			t.add(loadSheet(t.plan, load), shape.String(), s)
 			if load.Writes {
@@ -114,13 +107,17 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepare writes the keys that the benchmark's loads will read.
-func prepare(ctx context.Context, leader *process.Server) error {
+// prepareLeader returns the server's leader. If any of the loads reads keys, it first writes those keys.
+func prepareLeader(ctx context.Context, server process.Cluster, loads []workload.Load) (*process.Server, error) {
+	leader, err := server.Leader(ctx)
+	if err != nil || !workload.Reads(loads) {
+		return leader, err
+	}
 	conn, err := process.Dial(leader.Address)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return errors.Join(workload.Prepare(ctx, conn), conn.Close())
+	return leader, errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
 // totalUsage returns the server's usage over all loads, including deferred flushes and LSM compactions.
@@ -190,6 +187,17 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 		written:   float64(c.after.WrittenBytes-c.before.WrittenBytes) / ops,
 		clientCPU: per(c.ownAfter-c.ownBefore, r.Ops),
 	}, nil
+}
+
+// checkLeader returns an error if c.leader is no longer the leader.
+func (c *cell) checkLeader(ctx context.Context) error {
+	switch now, err := c.server.Leader(ctx); {
+	case err != nil:
+		return fmt.Errorf("cannot find the leader: %w", err)
+	case now != c.leader:
+		return errors.New("the leader has changed")
+	}
+	return nil
 }
 
 func (c *cell) read(usage, led *process.Usage, own *time.Duration) (err error) {

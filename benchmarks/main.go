@@ -57,13 +57,14 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	}
 	results := newBook(p)
 	for number := range p.turns {
-		for who, peer := range p.peers {
-			fmt.Fprintf(progress, "turn %d of %d: %s\n", number+1, p.turns, peer.name)
-			t := &turn{plan: p, book: results, repetition: number, peerIndex: who, progress: progress}
-			t.dir = filepath.Join(dir, fmt.Sprintf("%d-%d", number, who))
-			if err := modes[mode].run(ctx, t); err != nil {
-				return fmt.Errorf("%s: %w", peer.name, err)
-			}
+		fmt.Fprintf(progress, "turn %d of %d\n", number+1, p.turns)
+		turns := make([]*turn, len(p.peers))
+		for i := range turns {
+			turns[i] = &turn{plan: p, book: results, repetition: number, peerIndex: i, progress: progress}
+			turns[i].dir = filepath.Join(dir, fmt.Sprintf("%d-%d", number, i))
+		}
+		if err := modes[mode].run(ctx, turns); err != nil {
+			return err
 		}
 	}
 	a.Finish()

@@ -231,7 +231,7 @@ func TestAll(t *testing.T) {
 		ran = append(ran, mode)
 	}
 	for name := range modes {
-		require.True(t, name == quickMode || slices.Contains(ran, name), name)
+		require.True(t, name == quickMode || name == compareMode || slices.Contains(ran, name), name)
 	}
 	for _, g := range report.Goals {
 		require.Contains(t, ran, g.Modes[0], g.What)

@@ -84,47 +84,55 @@ type plan struct {
 	commit   string
 }
 
-// mode is one benchmark: the function that measures a server, and its default settings.
+// mode is one benchmark: the function that measures the servers, and its default settings.
 type mode struct {
-	run func(ctx context.Context, t *turn) error
+	// run measures each server once.
+	run func(ctx context.Context, turns []*turn) error
 	plan
 }
 
-const quickMode = "quick"
+const (
+	quickMode   = "quick"
+	compareMode = "compare"
+)
 
 var modes = map[string]mode{
-	quickMode: {runLoads, plan{
+	quickMode: {inTurn(runLoads), plan{
 		turns: 3, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
 		members: 1, loads: workload.Loads, shapes: singleShapes,
 	}},
-	"full": {runLoads, plan{
+	"full": {inTurn(runLoads), plan{
 		turns: 5, warmup: time.Second, measure: 4 * time.Second,
 		members: 1, loads: slices.Concat(workload.Loads, workload.Large), shapes: singleShapes,
 	}},
-	"cluster": {runLoads, plan{
+	"cluster": {inTurn(runLoads), plan{
 		turns: 5, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
 		members: 3, loads: []workload.Load{workload.Grouped[0], workload.Grouped[2]}, shapes: clusterShapes,
 	}},
-	"overload": {runOverload, plan{
+	compareMode: {runCompare, plan{
+		turns: 11, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
+		members: 1, loads: workload.Loads, shapes: singleShapes[:2],
+	}},
+	"overload": {inTurn(runOverload), plan{
 		turns: 3, warmup: 3 * time.Second, measure: 20 * time.Second, members: 1,
 		overloadKinds: []string{overload.Storm, overload.Lists},
 	}},
-	"fanout":     {runFanouts, plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
-	"apiserver":  {runAPIServer, plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
-	"proxies":    {runProxies, plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
-	"snapshot":   {runSnapshot, plan{turns: 1, measure: time.Second, members: 1, fill: 5 << 30, value: 8 << 10}},
-	"backup":     {runBackups, plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
-	"lists":      {runLists, plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},
-	"leases":     {runLeases, plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
-	"large":      {runLarge, plan{turns: 1, measure: 1, members: 1, keys: 1_000_000}},
-	"console":    {runConsole, plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
-	"bulk":       {runBulk, plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: bulks}},
-	"compaction": {runCompaction, plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
-	"failover":   {runFailover, plan{turns: 1, measure: 1, members: 3, kills: 20}},
-	"mix": {runMix, plan{
+	"fanout":     {inTurn(runFanouts), plan{turns: 3, warmup: time.Second, measure: 3 * time.Second, members: 1}},
+	"apiserver":  {inTurn(runAPIServer), plan{turns: 3, warmup: 3 * time.Second, measure: 12 * time.Second, members: 1}},
+	"proxies":    {inTurn(runProxies), plan{turns: 3, warmup: 2 * time.Second, measure: 5 * time.Second, members: 1}},
+	"snapshot":   {inTurn(runSnapshot), plan{turns: 1, measure: time.Second, members: 1, fill: 5 << 30, value: 8 << 10}},
+	"backup":     {inTurn(runBackups), plan{turns: 1, measure: time.Second, members: 1, fill: 1 << 30, value: 1 << 10}},
+	"lists":      {inTurn(runLists), plan{turns: 3, measure: 3 * time.Second, members: 1, keys: 100_000}},
+	"leases":     {inTurn(runLeases), plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
+	"large":      {inTurn(runLarge), plan{turns: 1, measure: 1, members: 1, keys: 1_000_000}},
+	"console":    {inTurn(runConsole), plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
+	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: bulks}},
+	"compaction": {inTurn(runCompaction), plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
+	"failover":   {inTurn(runFailover), plan{turns: 1, measure: 1, members: 3, kills: 20}},
+	"mix": {inTurn(runMix), plan{
 		turns: 3, warmup: 5 * time.Second, measure: 20 * time.Second, members: 1, nodes: []int{100, 1000, 5000}, podsPerNode: 3,
 	}},
-	"growth": {runGrowth, plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growing: allGrowing()}},
+	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growing: allGrowing()}},
 }
 
 // modeNames returns the names of all modes, separated by commas.

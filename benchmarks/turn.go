@@ -33,6 +33,19 @@ type turn struct {
 	starts int // how many times turn.start has been called
 }
 
+// inTurn returns a function that calls measure for one server after the other.
+func inTurn(measure func(context.Context, *turn) error) func(context.Context, []*turn) error {
+	return func(ctx context.Context, turns []*turn) error {
+		for _, t := range turns {
+			fmt.Fprintf(t.progress, "  %s\n", t.peer().name)
+			if err := measure(ctx, t); err != nil {
+				return fmt.Errorf("%s: %w", t.peer().name, err)
+			}
+		}
+		return nil
+	}
+}
+
 func (t *turn) peer() peer { return t.peers[t.peerIndex] }
 
 func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.peerIndex, one) }
