@@ -101,7 +101,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // The total would include the bytes of a load that failed.
+		delete(one, wholeBytes) // The byte total would include the writes of the failed load.
 	}
 	t.add(wholeSheet(t.plan), "", one)
 	return nil

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. Two p99 values must meet it: that of all requests except lists,
-	// and that of the node lease renewals alone.
+	// mixLimit is the highest acceptable p99 latency. It is checked twice: for all requests except lists, and for the
+	// renewals of node leases alone.
 	mixLimit = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000
@@ -81,9 +81,9 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest searches for the largest n for which ok(n) is true. It starts with n = first, and doubles n until ok(n) is
-// false or n would exceed the limit, most. After a false result, it refines n with the given number of bisection steps.
-// It returns 0 if ok(first) is false.
+// largest returns the largest n for which ok(n) is true, or 0 if ok(first) is false. It doubles n until ok(n) is false,
+// and then bisects. Its parameters are the starting value of n, the upper limit of n, and the number of bisection
+// steps.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {

@@ -188,7 +188,8 @@ func parse(args []string) (p *plan, name string, err error) {
 	return p, name, nil
 }
 
-// checkModeFlags checks the flags that only some modes use. A mode uses such a flag if the mode has a default for it.
+// checkModeFlags checks the flags that only some modes use. A flag applies to a mode only if the mode's defaults
+// include a value for that flag.
 func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 	for _, f := range []struct {
 		name      string
@@ -304,7 +305,8 @@ func withOverrides(peers []peer) []peer {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
-			// Results are compared with the last server in the list, so keep the original last.
+			// The last server in the list is the baseline for all ratios. Keep the variant without overrides in that
+			// position.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

@@ -113,8 +113,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy starts a new server and measures puts through the proxy p. During the puts, the client also makes the
-// calls described by u, and leaves the responses to those calls unread.
+// measureProxy starts a new server and measures puts through proxy p. Meanwhile, the client makes the additional calls
+// that u describes, and never reads their responses.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {

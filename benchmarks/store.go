@@ -38,7 +38,7 @@ func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int)
 func storeKey(i int, scatter bool) []byte {
 	name := uint64(i)
 	if scatter {
-		name = bits.Reverse64(name * 0x9E3779B97F4A7C15) // Multiplying by an odd number maps distinct values to distinct values.
+		name = bits.Reverse64(name * 0x9E3779B97F4A7C15) // The factor is odd, so the names stay unique.
 	}
 	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)
 }

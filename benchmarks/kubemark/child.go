@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// The field use measures the resource usage of the child's latest process.
+	// Reads the resource usage of the child's most recently started process.
 	use *process.Server
 }
 

@@ -130,8 +130,8 @@ func (c *cluster) alive() error {
 func (c *cluster) stop() error {
 	var errs []error
 	for i := len(c.others) - 1; i >= 0; i-- {
-		// Kill these processes: hollow nodes cannot stop gracefully, and the controllers and the scheduler take long
-		// to stop.
+		// Kill the process instead of stopping it. Hollow nodes cannot stop gracefully, and the controllers and the
+		// scheduler are slow to stop.
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {

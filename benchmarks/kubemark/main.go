@@ -148,8 +148,8 @@ func run(p *plan) (err error) {
 		return err
 	}
 	if err := os.Mkdir(p.dir, 0o700); err != nil {
-		return fmt.Errorf("cannot create the directory for this run (another run with the same name may be in "+
-			"progress, or may have kept its files): %w", err)
+		return fmt.Errorf("cannot create the directory for this run (another run with the same name may still be "+
+			"running, or may have left its files behind): %w", err)
 	}
 	defer func() {
 		if p.keep {

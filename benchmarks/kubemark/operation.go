@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // calls that failed from this step's start until the next step, or the load's end
+	failed int // calls that failed from the start of this step until the next step began or the load ended
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Initialize the step's failure count to minus the current total. settleFailures later adds the new total, which
-	// leaves the number of failures since the step began.
+	// The step's failure count is a difference of two totals. Subtract the total from before the step here;
+	// settleFailures adds the total from after it.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -65,8 +65,8 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures completes the failure count of the latest step, by adding the current total of failed calls (see
-// turn.step). Call it only once per step.
+// settleFailures computes how many calls have failed since the latest step began, and stores the number in that step.
+// Call it only once per step.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -135,8 +135,8 @@ func grow(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// join adds member i to the cluster as a learner, starts it, promotes it, and waits until it serves clients. The
-// parameter others holds the endpoints of the existing members.
+// join adds member i to the cluster as a learner, starts it, promotes it, and waits until it serves clients. It sends
+// the membership changes to the given endpoints of the existing members.
 func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)

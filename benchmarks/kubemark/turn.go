@@ -22,7 +22,7 @@ type turn struct {
 	ledger  *ledger
 	load    *load
 	say     func(string)
-	before  reading // the metrics at the start of the load, or after a restart of kube-apiserver
+	before  reading // the counters at the start of the load; read again if kube-apiserver restarts
 	result  *result
 }
 
@@ -35,7 +35,7 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the durations from sliHistogram, by kind of request. These are the durations that the SLOs limit.
+	// promised holds the request durations that the SLOs apply to (see sliHistogram), by kind of request.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -134,8 +134,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running until the end of the steady phase, but for at least a quarter
-		// of the phase's length from now.
+		// The operation has ended. Keep the load running for the rest of the steady phase, or for a quarter of the
+		// phase's length, whichever is longer.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

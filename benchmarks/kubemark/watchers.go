@@ -26,7 +26,7 @@ type podWatcher struct {
 	running atomic.Int64
 
 	// Only the watcher's goroutine accesses the following maps.
-	seen    map[string]time.Time // by UID: when each pod that is not yet running was first seen
+	seen    map[string]time.Time // maps the UID of each pod that is not yet running to the time it was first seen
 	counted map[string]bool      // UIDs of the pods that are included in the running counter
 }
 

@@ -439,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server, which should be compacted only once. The transaction above
-		// succeeds only once per server, because it requires that its key does not exist yet.
+		// Compact each server only once, even if several addresses lead to it. The transaction above creates a key, so
+		// it fails on a server that this loop has already visited.
 		if !t.Succeeded {
 			continue
 		}

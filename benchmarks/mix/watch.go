@@ -79,8 +79,8 @@ func (w *watcher) follow() error {
 			w.eventArrival[mod] = now
 		}
 		if len(mods) == 0 {
-			// A response without events is a progress notification. Count it as the answer to all pending progress
-			// requests, because kube-apiserver needs only the revision, and not one answer per request.
+			// A response without events is a progress notification. It answers all pending progress requests, because
+			// kube-apiserver needs only the revision that it carries.
 			for _, due := range w.progressDue {
 				w.progress.Took(due, now.Sub(due))
 			}

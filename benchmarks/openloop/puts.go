@@ -27,8 +27,7 @@ const (
 	valueOffsets = 1 << 16
 	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is longer than any run. RunUntil uses it as the length of its schedule, so in practice only the context
-	// stops the puts.
+	// farOff is longer than any run. RunUntil schedules puts for this long, so that only its context stops them.
 	farOff = 24 * time.Hour
 )
 

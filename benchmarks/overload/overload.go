@@ -90,9 +90,9 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the overloading clients would run on other machines. To imitate that, their process gets CPU
-	// time only while the server and the simulated nodes are idle. The nodes' process gets a higher priority, if
-	// permitted.
+	// In a real cluster, the overloading clients would run on other machines. To imitate that, run them at idle
+	// priority, so that they take no CPU time from the server or the simulated nodes. Raise the priority of the nodes
+	// if the system permits it.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)

@@ -61,7 +61,7 @@ const leaderTimeout = 10 * time.Second
 // Leader returns the current leader.
 func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	if len(c) == 1 {
-		return c[0], nil // A single server counts as the leader. Asking would fail for kine, which reports none.
+		return c[0], nil // A single server is its own leader. Do not ask it, because kine reports no leader.
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()

@@ -23,9 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against selects the baseline that Peer's result is divided by. If Against is empty, the baseline is the result of
-	// the run's last server (record.File.Last) in the same row. Otherwise the baseline is Peer's own result in the row
-	// that Against names.
+	// Against selects the baseline for the ratio. It names another row, and the baseline is Peer's own result in that
+	// row. If Against is empty, the baseline is the result of the last server (record.File.Last) in the same row.
 	Against string
 }
 

@@ -80,7 +80,7 @@ var sections = []section{
 	{"Growth: bytes of a value", "", []string{"growth-bytes"}, growthMetrics},
 }
 
-// Metrics returns the names of the columns of the given table for which the page draws a chart.
+// Metrics returns the names of the metrics that the page plots for the given table.
 func Metrics(sheet string) []string {
 	var metrics []string
 	for _, s := range sections {

@@ -10,7 +10,7 @@ import (
 type Load struct {
 	// Name is a short identifier without spaces. Title is the description for readers.
 	Name, Title string
-	// Writes is set for a write load. Each request of such a load creates one revision.
+	// Writes is set if the load's requests are writes, each of which creates one revision.
 	Writes bool
 
 	kind       kind
@@ -83,8 +83,8 @@ func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 // Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources is the number of resources, which are named by the function [Resource]. If it is 0, all keys share the
-	// default resource.
+	// Resources is the number of resources. Resource(i) returns the name of each. If the number is 0, all keys share
+	// the default resource.
 	Resources int
 }
 

@@ -160,9 +160,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The cluster was compacted at exactly p.Revision. Like etcd, a member then returns the hash of its
-				// data as it was before that compaction. The restored data has already been compacted, so its hash
-				// would differ.
+				// The cluster was compacted at exactly p.Revision. In this case a member, like etcd, returns the hash
+				// from before the compaction. The restored data is already compacted, so the two hashes cannot match.
 				return fmt.Errorf("cannot compare hashes: the cluster was compacted at revision %d, which is the "+
 					"newest revision in the repository; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

@@ -2,8 +2,8 @@ package app
 
 import "time"
 
-// codeInterval is how often the program's code pages are dropped from memory. Dropping them is cheap, because the
-// kernel pages the needed code back in within a millisecond.
+// codeInterval is how often the program's code pages are dropped from memory. This is cheap, because the kernel reloads
+// the pages that are still needed in less than a millisecond.
 const codeInterval = time.Minute
 
 // startCodePageRelease periodically drops the program's code pages from memory. Startup alone touches 30 MiB of code
@@ -22,7 +22,7 @@ func (j *memberServer) startCodePageRelease() {
 			case <-j.lifetime.Done():
 				return
 			case <-ready:
-				ready = nil // A nil channel blocks, so this case runs only once.
+				ready = nil // A nil channel blocks, so this case is not selected again.
 			case <-ticker.C():
 			}
 			if err := p.releasePages(); err != nil {

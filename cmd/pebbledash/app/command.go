@@ -41,8 +41,8 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop. It is shorter than the 30 seconds that Kubernetes waits before it
-// kills a pod. Only I/O on a stalled disk can reach this limit, because all other waits have shorter timeouts.
+// stopLimit is how long the command may take to stop. It is shorter than the 30 seconds after which Kubernetes kills a
+// pod. Only a stalled disk can delay the command this long, because all other waits have shorter timeouts.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.

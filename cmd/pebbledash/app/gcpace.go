@@ -37,8 +37,8 @@ const (
 // concurrent use.
 //
 // By default, Go lets the heap grow to twice its live size. This has two drawbacks:
-//   - A small heap is collected many times a second. These collections account for a third of the CPU time of a get
-//     request. They also shrink the stacks of goroutines that are waiting in a call.
+//   - A small heap is collected many times a second. That takes a third of the CPU time of a get request, and
+//     keeps shrinking the stacks of goroutines that wait in a call.
 //   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
@@ -53,8 +53,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// The rate is reliable only after two or more collections, because even a short interval may contain one
-	// collection by chance.
+	// Grow the headroom only after at least two collections. A single collection may fall into a short interval by
+	// chance, and would suggest a high rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -66,9 +66,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Return the headroom as a percentage of the live heap, but divide by at least minLiveBytes. Otherwise a tiny heap
-	// would get a huge percentage. If that heap then grew before the next sample, the percentage would allow far too
-	// much headroom.
+	// Return the headroom as a percentage of the live heap. Treat the heap as at least minLiveBytes: a tiny heap would
+	// get a huge percentage, which would allow far too much headroom once the heap has grown.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

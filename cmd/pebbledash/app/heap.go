@@ -18,10 +18,10 @@ const (
 
 // heapUse is a sample of the heap's statistics.
 type heapUse struct {
-	// collections is how often the collector has run.
+	// collections is the number of garbage collections so far.
 	collections uint64
-	// returnable estimates how many bytes could be returned to the operating system. It counts the free heap, and the
-	// objects that may be garbage.
+	// returnable estimates how many bytes could be returned to the operating system: the free heap, plus the objects
+	// that the last collection did not mark as live.
 	returnable uint64
 }
 

@@ -29,8 +29,8 @@ func formatSummary(r *historyclient.Record, coloured bool) string {
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
 }
 
-// wideTable is the value of the --wide flag. Its methods build the rows of a table of changes, with extra
-// columns if the flag is set.
+// wideTable is the value of the --wide flag. Its methods build the rows of a table of changes, and add extra columns if
+// the value is true.
 type wideTable bool
 
 func wideFlag(cmd *cobra.Command) *wideTable {

@@ -131,7 +131,7 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	return err
 }
 
-// hasUnknownFields reports whether objects.Decode drops a part of the value.
+// hasUnknownFields reports whether objects.Decode fails on value, or drops a part of it.
 func hasUnknownFields(value []byte) bool {
 	_, err := objects.Decode(value)
 	return err != nil || len(objects.Losses(value)) > 0

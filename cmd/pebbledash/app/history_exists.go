@@ -35,8 +35,8 @@ func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// This resource may be mistyped: it is not built in, and has no CRD. But an aggregated API server may serve it,
-		// so accept it if the history has any of its objects.
+		// A resource that is not built in and has no CRD is either a typo, or belongs to an aggregated API server.
+		// Accept it only if the history contains at least one of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
@@ -87,8 +87,8 @@ func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns the error passed as missing if mayExist finds that t is not in the history. It appends mayExist's
-// hint to that error.
+// checkExists returns nil if t may exist in the history (see mayExist). Otherwise it returns the given error, with the
+// hint from mayExist appended.
 func (a *historyReader) checkExists(t target, missing error) error {
 	ok, hint, err := a.mayExist(t)
 	if ok || err != nil {

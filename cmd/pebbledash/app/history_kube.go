@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes a request fail if it reaches a member that runs an older version of Pebbledash. The answer
-	// of such a member would silently omit the object fields that the member does not know.
+	// rejectOldMembers makes a request fail if it reaches a member that runs an older release. Otherwise that member
+	// would answer, and silently omit any object fields that it does not know.
 	rejectOldMembers bool
 }
 
@@ -103,7 +103,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.rejectOldMembers { // Older members reject a selector that contains FieldChanged.
+	if k.rejectOldMembers { // Old members do not know FieldChanged, so they reject this selector.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
@@ -139,8 +139,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 
 // resourceOf returns the name of t's resource for use in a field selector.
 //
-// The server would misread a name such as widgets.v2.example.com: it would take "v2" for the API version, although it
-// is part of the API group. So resourceOf inserts a version into such a name, and returns widgets.v1.v2.example.com.
+// If the API group begins like a version, as in widgets.v2.example.com, the server would take "v2" for the API version.
+// To prevent this, resourceOf inserts an explicit version: widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

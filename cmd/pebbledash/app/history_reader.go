@@ -114,7 +114,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, err
 		}
 	}
-	if slices.Contains(args, "") { // An empty argument, as from an unset shell variable, must not select everything.
+	if slices.Contains(args, "") { // An unset shell variable yields "", which must not select everything.
 		return nil, usageError{errors.New("a resource or object name must not be empty")}
 	}
 	for i, arg := range args {
@@ -384,7 +384,7 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.hasCRD = true // The CRD cannot be read, so trust that the name is its plural.group.
+		t.hasCRD = true // CRDs cannot be read, so assume that the name is plural.group.
 		return nil
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
@@ -415,8 +415,8 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions searches the CustomResourceDefinitions for custom resources with the given name. It considers every
-// version of a definition from a.from to the present.
+// definitions returns the custom resources with the given name. It searches all versions of the
+// CustomResourceDefinitions, from the moment a.from to the present.
 func (a *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {

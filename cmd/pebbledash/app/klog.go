@@ -13,8 +13,8 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some of them only report a client's mistake. They are written at
-	// LevelInfo, which libraryHandler lowers to LevelDebug.
+	// Log gRPC's errors at debug level, because some of them only report a client's mistake. libraryHandler turns the
+	// LevelInfo below into LevelDebug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }

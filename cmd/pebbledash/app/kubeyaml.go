@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// writeYAML writes a key as one document: its metadata as comments, then its value. A value that
-// Kubernetes wrote is shown as an object.
+// writeYAML writes kv as one YAML document: first its metadata as comments, and then its value. If the value is a
+// Kubernetes object, it is decoded.
 func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	about := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
 	if kv.Version == 0 {

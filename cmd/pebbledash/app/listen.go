@@ -104,7 +104,7 @@ func removeStaleSocket(path string) error {
 		return fmt.Errorf("%s is in use", path)
 	}
 	if !errors.Is(err, syscall.ECONNREFUSED) {
-		return fmt.Errorf("%s may be in use; if it is not, remove it: %w", path, err)
+		return fmt.Errorf("socket %s may be in use; remove it if no process listens on it: %w", path, err)
 	}
 	return os.Remove(path)
 }

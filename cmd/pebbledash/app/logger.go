@@ -40,8 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// lumberjack opens the file itself, but not until the first write. The OpenFile call above is still
-				// needed, to detect a bad path at startup.
+				// The rotating writer opens the file again, but not until the first write. The OpenFile call above only
+				// serves to detect a bad path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -145,9 +145,9 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// textLogHandler.Handle passes a record with an empty message, so the built-in "msg" attribute is
-				// empty. A caller's own non-empty "msg" attribute is kept. The record has no time, so slog adds no
-				// "time" attribute.
+				// Recognize the built-in "msg" attribute by its empty value, so that a caller's own "msg" attribute is
+				// kept. The value is empty because textLogHandler.Handle passes a record without a message. That record
+				// has no time either, so there is no "time" attribute to drop.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

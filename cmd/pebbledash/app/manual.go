@@ -48,8 +48,8 @@ func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
 // manual builds a manual page in man(7) format.
 type manual struct{ strings.Builder }
 
-// text writes s as paragraphs, which are separated by empty lines. When troff fills a paragraph, it starts a new line
-// at each indented line.
+// text writes s as paragraphs. An empty line in s starts a new paragraph. troff joins the lines of a paragraph, except
+// that an indented line always starts a new line.
 func (m *manual) text(s string) {
 	for line := range strings.SplitSeq(strings.TrimSpace(s), "\n") {
 		if line == "" {

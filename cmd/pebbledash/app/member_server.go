@@ -122,7 +122,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	j.audit = openAudit(env, j.member, prefix)
 	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
 	j.atomicGateway.Store(j.gateway)
-	// Load the alarms and users now, because recordsChanged dropped any notifications before the gateway existed.
+	// Load the alarms and users now. They may have changed while there was no gateway for recordsChanged to notify.
 	j.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		j.startAutoCompaction()
@@ -187,7 +187,7 @@ func (j *memberServer) memberConfig(ver string) member.Config {
 		ClusterToken:    c.InitialClusterToken,
 		Join:            !c.NewCluster,
 		ForceNewCluster: c.ForceNewCluster,
-		HoldLeases:      c.InitialCorruptCheck, // Leases must not expire while the check blocks their renewal.
+		HoldLeases:      c.InitialCorruptCheck, // Clients cannot renew leases during the check, so pause expiry.
 		Routes:          c.Routes,
 		PeerListeners:   netListeners(env.PeerListeners),
 		PeerTLS:         env.PeerDialTLS,
@@ -304,7 +304,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
 		cfg.HistoryEvents = c.WatchCacheSize
 		if cfg.HistoryEvents == 0 {
-			cfg.HistoryEvents = -1 // to the hub, 0 means the default size and -1 means no cache
+			cfg.HistoryEvents = -1 // The hub would replace 0 with its default; -1 disables the cache.
 		}
 		cfg.HistorySizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
@@ -346,7 +346,7 @@ func (j *memberServer) Serve() error {
 				j.logMissingMembers()
 			}
 		case <-ready:
-			ready = nil // A nil channel blocks, so this case runs only once.
+			ready = nil // A nil channel blocks, so this case is not selected again.
 			if err := j.checkInitialCorruption(); err != nil || j.lifetime.Err() != nil {
 				return err
 			}
@@ -439,7 +439,7 @@ func corruptionError(c member.Comparison, self uint64) error {
 // Stop implements server.
 func (j *memberServer) Stop(ctx context.Context) error {
 	j.end()
-	// Close the hub, which ends watch streams, while the gateway drains its calls.
+	// Close the hub while the gateway waits for its calls to finish. Closing the hub ends the watch streams.
 	var wg sync.WaitGroup
 	wg.Go(func() { j.gateway.Stop(ctx) })
 	wg.Go(j.hub.Close)

@@ -78,8 +78,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Remember the fully qualified domain in which the records were found, so that the retry below can use it. Do
-		// not remember it if a CNAME has led away from cfg.SRV.
+		// Remember the fully qualified domain that had the records, for the retry below. Ignore an answer from a domain
+		// other than cfg.SRV, which a CNAME can cause.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
@@ -92,12 +92,11 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// This lookup failed, but the lookup of the other service found records. The resolver tries several domains
-		// from its search list, so the error may come from an unrelated domain. Retry in the domain where the records
-		// were found.
+		// This lookup failed, although the other one found records. The error may come from an unrelated domain in the
+		// resolver's search list, so retry in the domain that had the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
-			return records, fmt.Errorf("--discovery-srv=%s: %w; to skip the resolver's search list, end the domain with a dot", cfg.SRV, err)
+			return records, fmt.Errorf("--discovery-srv=%s: %w; end the domain with a dot, so that the resolver does not append its search domains", cfg.SRV, err)
 		}
 	}
 	return records, nil

@@ -93,8 +93,8 @@ func (s *service) join(ctx context.Context) (string, error) {
 	return "", err
 }
 
-// checkNames returns an error if several processes have registered under the same name. They would count as
-// one member with several URLs, so they would all start and vote with the same member ID.
+// checkNames returns an error if several processes have registered under the same name. The cluster would treat them as
+// one member with several URLs, and they would all vote with the same member ID.
 func checkNames(members []string) error {
 	seen := map[string]bool{}
 	for _, m := range members {
@@ -166,12 +166,13 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 	defer cancel()
 	timer := s.cfg.Clock.NewTimer(maxWatch)
 	defer timer.Stop()
-	// Watch in a goroutine, so that the timer can end the wait even if Watch blocks on a server that does not answer.
+	// Run the watch in a goroutine, because Watch blocks if the server does not answer. The timer must still be able to
+	// end the wait.
 	go func() {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			if answer.Err() != nil || len(answer.Events) > 0 {
-				return // If the watch failed, the next call of s.members reports any lasting error.
+				return // If the watch failed and the error persists, s.members will return it.
 			}
 		}
 	}()

@@ -146,8 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// etcd would use gRPC's default of five minutes here, but we use our own default. kube-apiserver pings twice a
-	// minute, so gRPC's default would disconnect it for pinging too often.
+	// If MinTime is 0, use Pebbledash's default. etcd uses gRPC's default of five minutes instead, which would
+	// disconnect kube-apiserver for pinging too often: it pings twice a minute.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

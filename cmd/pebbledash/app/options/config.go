@@ -22,7 +22,8 @@ type CompletedConfig struct {
 
 	ListenPeerURLs    []url.URL
 	AdvertisePeerURLs []url.URL
-	// PeerLocalAddr is the source address of connections to other members, or zero.
+	// PeerLocalAddr is the source address of connections to other members. If it is the zero value, the system chooses
+	// the address.
 	PeerLocalAddr netip.Addr
 	// PeerTLS secures connections to and from other members. If PeerAutoTLS is set, its file names are filled in at
 	// startup.

@@ -19,8 +19,7 @@ const (
 	setMemberLocalAddr  = "SetMemberLocalAddr"
 )
 
-// gates holds all of etcd's feature gates. The value explains why the gate has no effect in Pebbledash. It is "" for a
-// gate that does have an effect.
+// gates maps each of etcd's feature gates to the reason why Pebbledash ignores it. Supported gates map to "".
 var gates = map[string]string{
 	initialCorruptCheck:            "",
 	compactHashCheck:               "",

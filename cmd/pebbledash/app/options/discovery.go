@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// passwordFlag is the only flag whose value keeps its surrounding blanks and quotation marks.
+// passwordFlag names the flag for the discovery password. Unlike other values, the password is not stripped of
+// surrounding blanks and quotation marks.
 const passwordFlag = "discovery-password"
 
 // DiscoveryOptions configure how a new cluster finds its members without --initial-cluster: through DNS, or through a

@@ -60,8 +60,8 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// etcd's transport-security sections have no key for a certificate revocation list (CRL). Users name the
-			// CRL file in the two sections below instead. These sections are named after fields of etcd's embed.Config.
+			// In etcd's file, a certificate revocation list (CRL) cannot be set in the transport-security sections. It
+			// is set in the next two sections, which are named after fields of etcd's embed.Config.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
@@ -182,7 +182,8 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.reportUnknown(path, key, n, s)
 		return
 	}
-	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") { // Empty means unset, but resource-groups: "" means no groups.
+	// An empty value counts as unset. The exception is "" for resource-groups, which means that there are no groups.
+	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") {
 		return
 	}
 	text, err := fileValue(flag, n)

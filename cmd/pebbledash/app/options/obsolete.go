@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// obsoleteFlag describes a flag that etcd 3.7 has removed or ignores. Pebbledash accepts such a flag if it exists in
-// etcd 3.4 or later. It also accepts the flag's environment variable and configuration key.
+// obsoleteFlag describes a flag that exists in some etcd release since 3.4, but that etcd 3.7 has removed or ignores.
+// Pebbledash accepts the flag, its environment variable and its key in the configuration file.
 type obsoleteFlag struct {
 	name string
 	// successor is the flag that replaces the obsolete flag. It has one of two forms:
@@ -136,7 +136,7 @@ func (f *obsoleteFlag) effect() string {
 }
 
 // Complete copies the value of each obsolete flag to its successor. If both flags were given, the obsolete flag wins.
-// etcd 3.6 refuses that combination, but Pebbledash accepts it to stay compatible with Pebbledash release c6eac26.
+// etcd 3.6 refuses that combination. Pebbledash accepts it, to stay compatible with its own earlier release c6eac26.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -173,8 +173,9 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates. The result does not include o.prefix. For
-// example, flag("crl-file") returns "client-crl-file" on the client side and "crl-file" on the peer side.
+// flag adds "client-" to name if o holds the client flags, and returns name unchanged if o holds the peer flags. The
+// flags that restrict incoming certificates are named this way: --client-crl-file, but --peer-crl-file. The caller adds
+// o.prefix.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -194,8 +195,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Without a CA file, the system's CAs verify the peers. As in etcd, a member that also has --discovery-srv
-		// expects a peer's certificate to name that domain instead of the peer's host.
+		// Without a CA file, peer certificates are verified against the system's CAs. If --discovery-srv is also set,
+		// they must name the SRV domain instead of the peer's host, as in etcd.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
