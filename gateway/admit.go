@@ -16,8 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. It has one entry point
-// for unary calls (admit) and one for RangeStream (admitStream).
+// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls use
+// admitter.admit. RangeStream uses admitter.admitStream, because a streaming call's request is not known until its
+// handler runs.
 type admitter struct {
 	// limiter is nil if there are no limits.
 	limiter   *admission.Limiter

@@ -6,7 +6,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file turns the store's results into responses. A response and its header share one allocation.
+// This file turns the store's results into responses. Each response is allocated together with its header.
 
 type rangeAnswer struct {
 	resp   pb.RangeResponse

@@ -25,8 +25,8 @@ var classNames = [numClasses]string{"exempt", "leases", "mutating", "readonly", 
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService is the prefix of the KV service's methods. Methods of other services are exempt from the limits, unless
-// classify has a case for their request type.
+// kvService is the prefix of the KV service's method names. Calls to other services are exempt from the limits, except
+// for the request types that Limiter.classify lists.
 const kvService = "/etcdserverpb.KV/"
 
 // call holds the properties of a request that the limiter needs.

@@ -18,9 +18,9 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the starting value of fairQueues.guess.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the expected duration (fairQueues.guess) that a queue is charged when one of its
-	// requests starts. A stall inflates fairQueues.guess. Without the cap, the inflated charge would delay the queue's
-	// other requests until the running request ends and the charge is corrected.
+	// maxDurationEstimate caps the estimated duration that a queue is charged when one of its requests starts. After a
+	// stall, the estimate (fairQueues.guess) is far too high. The charge is corrected only when the request ends, so
+	// without the cap it would delay the queue's other requests until then.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -171,7 +171,7 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge of a finished request with its actual cost.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
-	const weight = 16 // f.guess is a moving average, in which each new request counts for 1/weight.
+	const weight = 16 // f.guess is a moving average. Each new duration contributes 1/weight of it.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -13,7 +13,7 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// The last reservedBytes of maxWaitingBytes are available only to requests that join an empty queue. This keeps a
+	// reservedBytes is the part of maxWaitingBytes that is set aside for requests that join an empty queue. It keeps a
 	// flood of large requests from crowding out other flows.
 	reservedBytes = 16 << 20
 )
@@ -88,7 +88,7 @@ func (g *gate) leave(seats int64, t queueCharge, h *Handoff) {
 	g.seatLocked(now, h)
 }
 
-// take gives a waiting request the seats that it needs, if enough are free. It reports whether it did so.
+// take gives a waiting request the seats that it needs. It returns false if too few are free.
 func (g *gate) take(seats int64) bool {
 	for {
 		old := g.state.Load()

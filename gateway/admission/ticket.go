@@ -10,15 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket lets a request wait for seats without blocking a goroutine. When another request frees seats, its goroutine
-// resumes the tickets that receive them (see [Handoff]). For a blocking wait, use [Visit.Wait].
+// A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that later frees the seats resumes
+// the waiting request (see [Handoff]). For a blocking wait, use [Visit.Wait].
 type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
 
 	// notify is called with the ticket when the request is admitted or refused. Visit.Wait leaves it nil.
 	notify func([]*Ticket)
-	// Only Visit.Wait uses the channel and the timer.
+	// done and timer are used only by Visit.Wait.
 	done  chan struct{}
 	timer clock.Timer
 

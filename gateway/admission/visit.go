@@ -124,8 +124,8 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor gives back the processor that AcquireProcessor has taken.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list, so that later lists can be estimated. The range had the given number of
-// keys. The answer contained sentKeys of them, with a total size of sentBytes.
+// RecordListSize records the size of a list, so that the sizes of later lists can be estimated. The arguments are the
+// number of keys in the whole range, the number of keys in the answer, and the answer's size in bytes.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
 		v.list.record(keys, sentKeys, sentBytes)

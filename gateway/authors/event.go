@@ -110,8 +110,8 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			break
 		}
 		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
-			// The update removed the last finalizer, and thereby the object. Ignore the response's revision: before
-			// Kubernetes 1.38 it is not the revision of the deletion.
+			// The object is being deleted and has no finalizers left, so this update probably removed it. Ignore the
+			// response's revision: before Kubernetes 1.38 it is not the revision of the deletion.
 			r.Verb, r.Revision = auditlog.Finalize, 0
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
@@ -192,9 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. This event has no
-	// request body, which means either that there was none or that the audit policy omits bodies. A response body in
-	// the event rules out the second case.
+	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. The event shows no
+	// request body, but the audit policy might omit bodies. If the event has a response body, the policy does record
+	// bodies, and so the request really had none.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

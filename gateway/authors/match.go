@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find requests that target the whole collection, such as a deletecollection. err is checked later: even if
-	// this lookup fails, the first lookup may have found a request that proves the author (certainMatch).
+	// Also find requests that target the whole collection, such as a deletecollection. Do not return yet if this lookup
+	// fails, because the requests found above may be enough to prove the author.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -184,9 +184,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields attributes the change to a field manager other than r's. r can still be the author if the
-		// change only removes fields. Such a write gets no managedFields entry of its own, so the client may have
-		// forged the entries that name the other manager.
+		// managedFields says that another field manager made the change. That is not reliable if the change only
+		// removes fields: kube-apiserver adds no entry for such a write, and the client can forge the existing entries.
+		// In that case, r may still have made the change.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -202,8 +202,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 // managedFieldsConfirm reports whether the object's managedFields show that r's field manager made the change. It
 // ignores managedFields entries from before r started. Times are compared in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// managedFields cannot confirm a write to the scale subresource. Such a write records no time there, and scaling to
-	// 0 does not even record a manager. So only check that scaling could have made the change.
+	// A write to the scale subresource leaves no timestamp in managedFields, and scaling to 0 leaves no entry at all.
+	// So only check that scaling could have made the change.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -270,9 +270,10 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It recognizes
-// such a request by having a UID but no revision. It always returns false if the object's previous version is unknown,
-// or if that version was already marked for deletion.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. Such a request is
+// recorded with a UID but no revision.
+//
+// The result is false if the object's previous version is unknown or was already marked for deletion.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }

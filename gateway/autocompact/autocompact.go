@@ -63,7 +63,8 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the revision at each recent tick, oldest first. All samples except the first are younger than Period.
+	// samples holds the store's revision at each recent tick, oldest first. Only the first sample can be as old as
+	// Config.Period.
 	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time
@@ -102,13 +103,13 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// A tick can be late. If the last compaction ran on a late tick, the tick for the next one comes slightly less than
-	// r.interval later. Allow half a tick of slack for that.
+	// Allow half a tick of slack. If the last compaction ran on a tick that was delivered late, slightly less than
+	// r.interval has passed when the next compaction is due.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}
 	if !r.Leads() {
-		return // Keep sampling, in case this member becomes the leader.
+		return // Only the leader compacts. Other members still take samples, in case they become the leader.
 	}
 	err := r.Compact(ctx, target)
 	if err != nil && !errors.Is(err, mvcc.ErrCompacted) {

@@ -23,7 +23,7 @@ type Progress struct {
 	Bytes int64
 	// Total is the size of a full backup. It is 0 for an incremental backup, whose size is not known in advance.
 	Total int64
-	// New is how many of those bytes were transferred, rather than already present in the repository.
+	// New is the number of bytes transferred so far. Unlike Bytes, it excludes files that the repository already had.
 	New int64
 }
 
@@ -54,7 +54,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// Only a one-off backup may come from a member without a quorum. "backup follow" sets onBegin; see isFatal.
+	// A Follower, which is the only caller that sets onBegin, needs a member that has a quorum (isFatal explains why).
+	// A one-off backup does not.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -81,7 +82,7 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip marks the newest revision that the repository holds for the previous backup's [backup.Line]. It is zero if
+	// tip marks the newest stored revision in the [backup.Line] that the previous backup belongs to. It is zero if
 	// there is no such revision.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
@@ -122,11 +123,11 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// No error is fatal for a one-off backup, which falls back to a full backup.
+	// A one-off backup treats no error as fatal: it falls back to a full backup.
 	//
-	// A [Follower] (c.onBegin is set) falls back only if the cluster's history has diverged from the repository's.
-	// Other errors come, for example, from a member that has no quorum, is a learner or runs an older version. A full
-	// backup from such a member would start a new [backup.Line] although the history has not diverged.
+	// A [Follower] (c.onBegin is set) falls back only if the cluster's history has diverged from the repository's. The
+	// RPC also fails if the member has no quorum, is a learner or runs an older version. A Follower must not fall back
+	// then, because a full backup from that member would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 

@@ -200,8 +200,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last one is older than FullEvery. Its age is estimated as its age at the previous
-		// backup (p), plus one IncrementalEvery. Another half interval is added as a margin for jitter.
+		// Take a full backup if the last full backup is older than FullEvery. To estimate its age, take the time
+		// between it and the previous backup p. Then add 1.5 intervals: one for the time since p, and a half for
+		// jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

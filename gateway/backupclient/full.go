@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A member that runs the old release c6eac26 (head.Mark is nil) never sets head.Unconfirmed. So check here whether
-	// it has a quorum.
+	// A member that runs the old release c6eac26 does not report whether it has a quorum, so check that here. Such a
+	// member sends no head.Mark.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -74,8 +74,10 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails. It also returns
-// nil if the hash's compacted revision is older than the backup's, because a restore could not reproduce that hash.
+// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails.
+//
+// HashKV depends on the last compaction. If the hash is based on an earlier compaction than the backup is, a restore
+// could not reproduce the hash, so askHash returns nil then too.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
@@ -138,7 +140,7 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 	files := make([]backup.File, len(announced))
 	for i, f := range announced {
 		if len(f.Sha256) != sha256.Size {
-			return fmt.Errorf("the server announced file %q with an invalid checksum of %d bytes", f.Name, len(f.Sha256))
+			return fmt.Errorf("the server announced file %q with a checksum of the wrong length (%d bytes)", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
 		switch has, err := r.to.Has(ctx, files[i]); {

@@ -115,7 +115,7 @@ func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from: // A new backup reset s.next during add; ignore the result.
+	case s.next != from: // A backup that began in the meantime has replaced s.next, so ignore the result.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
@@ -145,8 +145,8 @@ func (s *segmenter) startOverLocked() {
 }
 
 // checkLine checks that the current [backup.Line] still has a backup, because segments cannot be restored without one.
-// Another writer may have pruned them all. In that case, checkLine stops storing segments and asks for a new backup. It
-// does nothing if the repository cannot be read.
+// If all its backups are gone, for example because another writer pruned them, checkLine stops storing segments and
+// asks for a new backup. If the repository cannot be read, checkLine does nothing.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable

@@ -46,8 +46,8 @@ type Member struct {
 	// Report is nil if the member sent no report. The Absence field then holds a brief reason.
 	Report  *Report
 	Absence string
-	// Offset is how far the member's clock is ahead of the local clock. It is negative if the member's clock is behind.
-	// The real difference may be larger, by up to the round-trip time.
+	// Offset is how far the member's clock is ahead of the local clock, or negative if it is behind. Offset may
+	// underestimate the difference by up to the round-trip time.
 	Offset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64

@@ -15,7 +15,7 @@ const (
 	Bad  Level = "bad"
 )
 
-// A topic links a finding to the field of the Report that it concerns.
+// These topics say which aspect of a member a finding is about. The console shows one value for each topic.
 const (
 	TopicDisk        = "disk"
 	TopicSync        = "sync"

@@ -39,8 +39,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// The field Of holds the text with which the user selected objects or keys (see scopeOf). If the text is empty, the
-	// page shows the changes of all objects.
+	// Of, From and To hold the user's input. The first selects objects or keys (see scopeOf), or all objects if it is
+	// empty. The other two give the period.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -160,7 +160,8 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs collects the newest version pairs. It may grow to twice maxPairs or maxPairBytes before it is trimmed.
+// pairs collects the newest changes, each as a pair of versions. It is trimmed to maxPairs and maxPairBytes whenever it
+// grows to twice one of these limits.
 type pairs struct {
 	all   []pair
 	bytes int

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore a broken pipe on the output, but not one on a connection to a server. Only the former shows up in
-	// flushErr, because Flush repeats the error of any earlier write to the output.
+	// It is not an error if the reader of the output has gone away (EPIPE). But err could also be an EPIPE from a
+	// connection to a server. So check flushErr: Flush fails if any write to the output has failed.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -34,9 +34,9 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake. A monitor that stays awake
-// slows down to one poll every 10 ms. A monitor that sleeps is woken by the next sync of the raft log, and then polls
-// every 20 µs. See package sysmon.
+// startSysmonKeepAwake keeps the Go runtime's monitor thread (sysmon) from going to sleep. This saves CPU, because
+// sysmon polls only every 10 ms once it has been awake for a while. If it went to sleep, the next sync of the raft log
+// would wake it, and it would then poll every 20 µs. See package sysmon.
 func (j *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		j.background.Go(func() { sysmon.KeepAwake(j.lifetime, j.env.Clock, j.member.Revision) })
@@ -73,9 +73,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the number of memtables, each of size --memtable-mib, for which memory is reserved. Two are for the
-	// state database; if it needs more, it takes their memory from the block cache. The other four are for a raft log
-	// in the older format, which is stored in Pebble.
+	// memTables is how many memtables to reserve memory for. Each takes --memtable-mib.
+	//   - Two are for the state database. If Pebble needs more, it takes the memory from the block cache.
+	//   - Four are for the raft log, in case it has the older format that is stored in Pebble.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

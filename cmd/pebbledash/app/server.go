@@ -288,7 +288,7 @@ func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
 		return nil
 	}
 	if cfg.Discovery.Used() {
-		return nil // discovery has already identified this member by its peer URLs
+		return nil // Discovery has already found this member by its peer URLs.
 	}
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()

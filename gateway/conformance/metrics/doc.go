@@ -2,14 +2,16 @@
 //
 //	metrics_test.go   starts members, sends requests, reads /metrics
 //	etcd_test.go      compares names, types, labels and buckets with etcd's
-//	mixin_test.go     the metrics that etcd-mixin's alerts and dashboards read
-//	values_test.go    the values after known requests
-//	released_test.go  the metrics of earlier releases still exist
-//	lint_test.go      the names, as promtool checks them
-//	page_test.go      docs/metrics.md lists every metric
-//	traces_test.go    spans arrive at an OpenTelemetry collector
+//	mixin_test.go     checks the metrics that etcd-mixin's alerts and dashboards read
+//	values_test.go    checks the values after known requests
+//	released_test.go  checks that the metrics of earlier releases still exist
+//	lint_test.go      checks the names, as promtool does
+//	page_test.go      checks that docs/metrics.md lists every metric
+//	traces_test.go    checks that spans arrive at an OpenTelemetry collector
+//
+// To run the tests:
 //
 //	go test ./gateway/conformance/metrics -count=1
-//	go test ./gateway/conformance/metrics -count=1 -rewrite   the page, and the list of
-//	                                                          etcd's metrics, from a real etcd
+//
+// Add -rewrite to regenerate docs/metrics.md, and to record the list of etcd's metrics from a real etcd.
 package metrics

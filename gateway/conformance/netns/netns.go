@@ -36,7 +36,7 @@ func Rerun(marker string) (int, error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNET,
 		Pdeathsig:  syscall.SIGKILL,
-		Setpgid:    true, // so that the child gets Ctrl-C only once, from this process
+		Setpgid:    true, // Use a new process group, so that the child gets Ctrl-C only once, from this process.
 	}
 	if os.Geteuid() != 0 {
 		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER

@@ -1,6 +1,6 @@
-// Package released compares the program with the released versions, commits 58fbc72 and c6eac26.
-// Everything that they offered must still exist and mean the same. It has only tests.
+// Package released compares the program under test with the released versions, commits 58fbc72 and c6eac26. Every
+// feature of those versions must still exist, with the same meaning. The package has only tests.
 //
 // gateway/conformance/snapshot tests the data of released versions, and clusters of mixed versions.
-// gateway/conformance/metrics tests their metrics.
+// gateway/conformance/metrics tests the metrics of released versions.
 package released

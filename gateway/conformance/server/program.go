@@ -20,8 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires a locked thread. Unlock it before returning, because Go terminates a thread whose
-		// goroutine exits while locked. That would kill any other child process that was started from the same thread.
+		// dieWithParent requires this goroutine to be locked to its thread. The deferred unlock is needed too. Without
+		// it, Go would terminate the thread, and the kernel would kill any other child process that the thread started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

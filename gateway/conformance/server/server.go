@@ -85,8 +85,8 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Go's test cache ignores environment variables that only TestMain reads. Read these two variables again in the
-	// test, so that changing the server under test invalidates cached results.
+	// Go's test cache ignores environment variables that only TestMain reads. So read these two again here, while a
+	// test is running. Selecting another server then invalidates the cached results.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {
@@ -205,7 +205,7 @@ func (s *Server) PeerURL() string { return s.cfg.PeerURL }
 // DataDir is the member's data directory.
 func (s *Server) DataDir() string { return s.cfg.DataDir }
 
-// LogPath is the file with everything that the process has written.
+// LogPath returns the path of the file that holds the process's output.
 func (s *Server) LogPath() string { return s.cfg.LogPath }
 
 // LogTail returns the end of the log.

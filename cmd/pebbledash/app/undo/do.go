@@ -122,12 +122,13 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers gives the fields that the step wrote back to their former field managers. If the undo kept
-// owning them, the next server-side apply by Helm, Flux or kubectl would conflict. A later undo would also assume that
-// a person had set them, even if a controller had.
+// restoreFieldManagers returns ownership of the restored fields to their former field managers. If the undo remained
+// their owner, the next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake
+// fields that controllers had set for fields set by a person.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// kept holds the controllers' managedFields entries. A recreated object keeps the fields that they own.
+	// If the object was recreated, it kept the fields that controllers had set. Collect the managedFields entries of
+	// those controllers.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

@@ -18,7 +18,7 @@ var tools = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
 	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
 	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible uses openapi-generator.
-	"dashboard", "headlamp", "mozilla", "node-fetch", // field managers of web consoles and of the Lens IDE
+	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and the Lens IDE
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
@@ -108,8 +108,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns a comma-separated list of the owners' names. It lists only people's tools, such as kubectl, if
-// wantTools is set, and only controllers otherwise.
+// names returns the owners' names, separated by commas. If wantTools is set, it lists only people's tools, such as
+// kubectl. Otherwise it lists only controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {

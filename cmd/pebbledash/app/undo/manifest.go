@@ -29,12 +29,11 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation completes the manifest m, which will recreate a deleted object, with additional fields from the object's
-// old version.
+// forCreation prepares the manifest m for recreating a deleted object. It copies additional fields into m from the
+// object's old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore a field from assignedFields only if it was set explicitly. In a pod, that means that a person owns the
-	// field. In a Service, it means that the field has any owner, because values that the control plane assigns have
-	// none.
+	// Restore a field in assignedFields only if a client chose its value. For a pod, require that a person owns the
+	// field. For a Service, any owner will do, because a value assigned by the control plane has no owner.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)

@@ -101,8 +101,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 // mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
 // duplicate items.
 //
-// sampleItem is the path element of any one item. If it has key fields, items are matched by those fields. Otherwise
-// they are matched by value.
+// sampleItem shows how managedFields identifies the items of this list: either by key fields, such as a container's
+// name, or by value. mergeLists matches items in the same way.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

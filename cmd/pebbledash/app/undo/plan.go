@@ -28,20 +28,21 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds all values since the target moment except Last, oldest first, starting with Was. It is set only for
-	// PersistentVolumes.
+	// Between holds the stored values that precede Last, oldest first, going back to the target moment. It is set only
+	// for PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls its argument for each PersistentVolume that has changed since the target moment.
+	// Volumes calls the given function for each PersistentVolume that has changed since the target moment.
 	Volumes func(func(*Change)) error
 	// Selector filters the objects by the labels that they had at the target moment. For an object that did not exist
 	// then, it uses the newest labels.
 	Selector labels.Selector
-	// Managers holds name patterns of field managers that write on behalf of people. It extends the default list.
+	// Managers lists additional field managers to treat as people's tools, like kubectl, rather than as controllers.
+	// Each entry is a name pattern.
 	Managers []string
 }
 
@@ -56,8 +57,8 @@ type Plan struct {
 	// ownersByUID maps a deleted object's old UID to the object's owner references. It is used to find the indirect
 	// owners of a PersistentVolumeClaim.
 	//
-	// It holds only objects that the plan leaves to their controllers (see [Follow]). It omits pods, Jobs and other
-	// objects that run once, because a claim that they own is meant to be deleted with them.
+	// The map holds only objects whose action is [Follow]. Pods and run-once objects such as Jobs are left out, because
+	// their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -85,8 +86,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no step to show. A step that leaves an object to its controller ([Follow])
-// counts only if the user selected the object by resource or by name.
+// IsEmpty reports whether the plan has no step to show. Steps with the action [Follow] do not count, unless the user
+// selected their objects by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
@@ -156,9 +157,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version (c.Last) in place of the live object, if it can be compared with the old version
-	// (c.Was). For that, both must have the same API version, and decoding must drop the same unknown fields from both
-	// (see [objects.Losses]).
+	// Use the newest stored version (c.Last) in place of the live object, but only if it is comparable with the old
+	// version (c.Was). The two must have the same API version. If decoding drops any fields (see [objects.Losses]), it
+	// must drop the same ones from both.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -185,9 +186,10 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules decides whether to skip the step s. It skips an object that a rule excludes (see ruleFor), or that comes
-// from a controller rather than a person (see [owners.isDeclared]). The user can override most skips by selecting the
-// object more precisely, for example by name (see [Specificity]). current is nil if the object was deleted.
+// applyRules decides whether to skip the step s. current is nil if the object was deleted.
+//
+// An object is skipped if a rule excludes it (see ruleFor), or if a controller wrote it (see [owners.isDeclared]). The
+// user can override most skips by selecting the object more precisely, for example by name.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -245,8 +247,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// The workload has 0 replicas, and spec.replicas has no field manager. This happens when a person scales it to
-		// 0, which also disables any autoscaler. No controller owns the field, so restore the old replica count.
+		// A person has scaled the workload to 0, which leaves spec.replicas without a field manager and disables any
+		// autoscaler. No controller owns the field, so restore the old replica count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

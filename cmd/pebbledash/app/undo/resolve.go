@@ -60,8 +60,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps and sorts the plan. It also skips each on-demand step (see Step.onDemand) that no other
-// step needs, such as the creation of a namespace that would stay empty.
+// finish marks the risky steps and sorts the plan. It also skips the steps that are marked onDemand but that no other
+// step needs. For example, it does not create a namespace that would stay empty.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.addRisk(riskOf(s.Before, s.After))

@@ -163,10 +163,10 @@ func (r *rule) advice() string {
 	return r.reason + "; to include it, name it on the command line"
 }
 
-// Caution explains why applying an old manifest of obj may do harm. reason is "" if there is nothing to warn about.
+// Caution explains why applying an old manifest of obj may do harm. It returns "" if there is nothing to warn about.
 //
-// The second result is true if exported manifests should leave obj out by default. This applies to certificate requests
-// and to objects that hold a controller's state, because users do not write manifests for them.
+// The second result is true if "history manifests" should not print obj by default. That is the case for certificate
+// requests and for objects that hold a controller's state, because users do not write manifests for them.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -175,8 +175,8 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf describes the irreversible effect of a change, or returns "" if there is none. Its first argument is nil for a
-// creation.
+// riskOf describes the irreversible effect of a change, or returns "" if there is none. If the change creates the
+// object, the first argument is nil.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

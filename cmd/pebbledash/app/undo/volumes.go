@@ -92,8 +92,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, not the version from the undo's target time. An older version may have a
-	// different reclaim policy, and restoring that policy could erase the disk.
+	// Use the volume's newest version, not its version at the target moment. An older version may have a different
+	// reclaim policy, and restoring that policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -185,8 +185,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives applies to a step that creates a volume with a claim's UID in its claimRef. It returns errChanged
-// if that claim is gone or being deleted, because Kubernetes would then reclaim the volume and might erase its disk.
+// checkClaimSurvives guards the creation of a volume whose claimRef contains a claim's UID. It returns errChanged if
+// that claim is gone or being deleted, because Kubernetes would then reclaim the volume and might erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
