@@ -7,8 +7,8 @@ import (
 )
 
 // The time limit of a backup or snapshot is copyGrace + size/minCopyBytesPerSecond. Without this limit, a very slow
-// client could pin obsolete files for weeks. stallGuard does not prevent that, because it ends a call only if the
-// client stops reading.
+// client could keep the store from deleting obsolete files for weeks. stallGuard does not help here, because it ends a
+// call only if the client stops reading altogether.
 const (
 	copyGrace             = time.Hour
 	minCopyBytesPerSecond = 256 << 10

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// maxComparisons limits how often the monitor tries to compare the members' data after one compaction. Without a limit
-// it would keep retrying while a member is down, and each attempt reads all keys.
+// maxComparisons is the maximum number of attempts to compare the members' data after one compaction. Each attempt
+// reads all keys, so the monitor must not keep retrying while a member is down.
 const maxComparisons = 3
 
 // corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.

@@ -12,8 +12,8 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errTooLargeForAsync means that a request is larger than maxAsyncBytes and cannot be decoded by this file. The
-// protobuf decoder could decode it, but would copy the data, and a large copy would delay the goroutine that reads the
+// errTooLargeForAsync means that a request is larger than maxAsyncBytes, and the decoders in this file do not support
+// it. Falling back to the protobuf decoder would copy the large request, and so delay the goroutine that reads the
 // connection.
 var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
@@ -67,7 +67,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 		t := new(shortTxn)
 		f.txn(t)
 		r.Compare, r.Success, r.Failure = t.txn.Compare, t.txn.Success, t.txn.Failure
-	default: // Other requests carry no values, so copying them is cheap.
+	default: // Leave other requests to the codec. They carry no values, so copying them is cheap.
 		return false
 	}
 	if f.unsupported {
@@ -78,7 +78,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 	return true
 }
 
-// shortTxn holds a transaction of kube-apiserver in one allocation.
+// shortTxn holds all parts of a typical kube-apiserver transaction, so that decoding it needs only one allocation.
 type shortTxn struct {
 	txn              pb.TxnRequest
 	compare          pb.Compare

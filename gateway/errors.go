@@ -110,7 +110,7 @@ func toGRPC(err error) error {
 			return translations[i].grpc
 		}
 	}
-	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // errors.As would also match a wrapped status.
+	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // Not errors.As, which would match a wrapped status.
 		return s.GRPCStatus().Err()
 	}
 	return status.Error(codes.Unknown, err.Error())

@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Every call first passes through Server.tap, before a goroutine is started for it. A call that is served in a batch
-// then becomes an asyncCall. Any other call passes through the interceptor Server.unary (unary_call.go) or
+// Every call first passes through Server.tap, before a goroutine is started for it. After that, a call takes one of
+// three paths: it is served in a batch as an asyncCall, or it passes through Server.unary (unary_call.go) or
 // Server.stream (server_stream.go).
 
 // tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls by

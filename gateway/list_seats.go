@@ -25,8 +25,8 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: this method is reentrant, so a mutex would deadlock. h.visit.Leave starts waiting requests. One of them may
-	// free this list's answer, which calls this method again.
+	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave starts waiting requests,
+	// and one of them may free this list's answer, which calls this method again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -47,7 +47,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
 	// this buffer, and Put releases the request's seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC does not call Put for a buffer of 1 KiB or less.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC would not call Put for a buffer of 1 KiB or less.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.

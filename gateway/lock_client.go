@@ -49,9 +49,9 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: cancelling a lock or election call cancels ctx, and with it this transaction. The transaction may still have
-	// added the caller's key to the queue of waiters. As in etcd, the key is left there. Deleting it later would be
-	// unsafe, because the caller may have retried and be using the same key.
+	// NB: if a lock or election call is cancelled, this transaction is cancelled too, but it may already have added the
+	// caller's key to the queue of waiters. As in etcd, the key stays there. Deleting it later would be unsafe, because
+	// the caller may by then have retried with the same key.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 

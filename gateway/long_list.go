@@ -31,8 +31,8 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPaddingExceedsLimit means that an answer exceeds grpcDefaultLimit with the padding described above, but might fit
-// without it. Such an answer is built in memory instead, where it needs no padding.
+// errPaddingExceedsLimit means that padding (see [appendPadding]) would make an answer larger than grpcDefaultLimit,
+// although the answer itself might fit. Such an answer is built in memory instead, where it needs no padding.
 var errPaddingExceedsLimit = errors.New("gateway: padding would push the range response over gRPC's default size limit")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
@@ -59,8 +59,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if the list exceeds grpcDefaultLimit with its padding, but might fit without it. In that case,
-	// longListSender.send sends nothing and returns errPaddingExceedsLimit.
+	// padded is set if padding would make the list larger than grpcDefaultLimit, although the list itself might fit.
+	// longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
 	padded bool
 }
 

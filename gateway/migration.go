@@ -59,9 +59,10 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot. It must not change, because older versions of
-	// "pebbledash migrate" rely on it. They cannot fill a gap in the revisions, and detect such a gap by comparing Base
-	// with the compacted revision of their own snapshot.
+	// Base is the compacted revision of the migration's first snapshot.
+	//
+	// Base must not change during a migration. Older versions of "pebbledash migrate" cannot fill a gap (see GapEnd),
+	// and they detect one by comparing Base with the compacted revision of their own snapshot.
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// compacted before they were copied. Versions below GapEnd may be missing.

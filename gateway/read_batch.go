@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds calls outside this batch that have been admitted but not woken yet. They were admitted when this
-	// batch's reads finished and freed their seats. [readBatch.notify] wakes them.
+	// handoff holds the calls that were waiting for a seat, and got one when a read of this batch finished. They still
+	// have to be woken, which [readBatch.notify] does.
 	handoff admission.Handoff
 }
 

@@ -41,8 +41,10 @@ type Server struct {
 	// grpc serves clients.
 	grpc grpcServer
 	// inner is a second gRPC server. It serves the calls that this server makes to itself on behalf of clients
-	// (gateway/loopback), and the gRPC calls that arrive through net/http. It has no limit on concurrent streams,
-	// because waiting Lock calls could exhaust any limit. The limits on the clients' original calls bound its load.
+	// (gateway/loopback), and the gRPC calls that arrive through net/http.
+	//
+	// It does not limit concurrent streams, because waiting Lock calls could exhaust any limit. Its load is still
+	// bounded, because the clients' original calls are limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

@@ -180,8 +180,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the number of keys that are counted in a folder between two checks of the time limit, countTime. So
-	// even after the time is up, each folder is counted up to fewKeys keys.
+	// fewKeys is how many keys of a folder are counted between two checks of the time limit (countTime). The first
+	// fewKeys keys of each folder are always counted, even after the time is up.
 	fewKeys = 250
 )
 

@@ -76,10 +76,11 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if some changes of the last revision are left out.
+	// Cut is set if the response reached maxChanges in the middle of a revision. The remaining changes of that revision
+	// are left out.
 	Cut bool `json:"cut,omitempty"`
-	// OlderFrom and OlderTo are the revision range of the older changes that did not fit on a newly opened page.
-	// Both are 0 if all changes fit.
+	// OlderFrom and OlderTo are set if a newly opened page has no room for all recent changes. They give the range of
+	// revisions that was left out. Otherwise both are 0.
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 

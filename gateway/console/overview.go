@@ -24,7 +24,7 @@ func (c *console) jsonHandler(fill func(*console, *http.Request) (any, error)) h
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		// The browser script uses this header to show or hide the warning in layout.html.
+		// The browser script uses this header to show or hide the warning that the page's data may be stale.
 		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
 		_ = json.NewEncoder(w).Encode(data) // The client may have disconnected.
 	})

@@ -143,8 +143,8 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Check that the namespace exists. Ignore errors: the check reads the keys of all resources, so it may fail for a
-	// user who has permission for only this resource.
+	// Check that the namespace exists. The check reads the keys of all resources, which the user might not be allowed
+	// to do. So ignore its errors.
 	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -61,7 +61,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 			return conn, nil
 		}
 		if !isLearner(failed) {
-			return nil, errors.Join(failed, err) // err is from the attempt on the voters.
+			return nil, errors.Join(failed, err) // err explains why the voting members failed.
 		}
 	}
 	return nil, err

@@ -21,8 +21,10 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. For example, a JSON proxy sets users.JSONHeader so that the server ignores the proxy's certificate.
-// If that key were dropped, the proxy's clients would get the proxy's permissions.
+// authentication.
+//
+// For example, users.JSONHeader tells the server to ignore the certificate of a JSON call, because the certificate may
+// belong to a proxy. Without that key, the proxy's clients would get the proxy's permissions.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

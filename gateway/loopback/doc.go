@@ -1,12 +1,12 @@
-// Package loopback connects a gRPC server to itself, in memory. The gateway serves some requests with
-// calls to itself: JSON, locks, elections, and logins over HTTP. These calls pass the same
-// interceptors, limits and metrics as those of clients.
+// Package loopback connects a gRPC server to itself, in memory. The gateway serves some requests by calling itself:
+// JSON, locks, elections, and logins over HTTP. These calls go through the same interceptors, limits and metrics as
+// calls from clients.
 //
 // # Invariants
 //
-//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. Clients control the metadata
-//     on the untrusted connection. So only a call on the trusted connection can act for another caller, and
-//     only while that caller's own call lasts.
+//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. Only a call on the trusted connection
+//     can assume a client's identity, and only while that client's own call is running. A call on the untrusted
+//     connection cannot, because clients control its metadata.
 //  2. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.

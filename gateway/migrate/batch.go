@@ -186,8 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// Compact the destination as the [gap] is filled: up to the last added revision, but not beyond the end of the gap.
-	// The revisions in a gap lack some of their changes, and that is allowed only for compacted revisions.
+	// Revisions in a [gap] are incomplete, and only compacted revisions are allowed to be incomplete. So compact the
+	// destination up to the last added revision, but not beyond the end of the gap.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
@@ -225,8 +225,8 @@ func (b *batch) receive(sendErr error) error {
 		// The destination has refused a batch as too large. The wording of this error differs between releases, but
 		// always contains "batch".
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// The oversized revision is the last one in the refused batch, because a full batch takes no more
-			// revisions.
+			// The oversized revision must be the last one in the refused batch: it filled the batch, so no later
+			// revision was added.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("revision %d of the source is %w; if it deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again (destination: %w)",

@@ -107,7 +107,8 @@ const (
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
 	answerLimit = 2 * time.Minute
-	// scanLimit is used instead of answerLimit for Hash and HashKV, which read the member's whole store.
+	// scanLimit is used instead of answerLimit when the member must read its whole store before it answers. That
+	// applies to Hash, HashKV, and the first message of a snapshot.
 	scanLimit = 30 * time.Minute
 )
 

@@ -79,8 +79,8 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: if revision is at or below the compacted revision, hash the current state instead. At exactly the compacted
-	// revision, HashKV returns a hash of the data before the compaction, which the destination may never have held.
+	// NB: HashKV at exactly the compacted revision hashes the data as it was before the compaction. The destination may
+	// never have held that data. So if revision is not above the compacted revision, hash the current state instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})

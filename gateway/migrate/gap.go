@@ -36,7 +36,8 @@ const (
 // before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the snapshot to its mod revision at the end of the gap. replan sets it to nil.
+	// snapshotKeys maps each key in the snapshot to the mod revision that the key had at the end of the gap. It is nil
+	// once gap.replan has run.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string

@@ -105,8 +105,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Finishing a migration may enable authentication at the destination. This attempt's connection has no token
-		// then, so its calls are refused. Retry in that case, because the next attempt logs in.
+		// Finishing a migration may enable authentication at the destination, which then refuses calls from this
+		// attempt because they carry no token. Retry in that case: the next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -369,8 +369,8 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
-			// A Pebbledash source may skip revisions, and those have no events. Request a progress notification, which
-			// is the only way to learn that the watch has passed them.
+			// A Pebbledash source may skip revision numbers, and a skipped revision produces no event. Request a
+			// progress notification, which is the only way to learn that the watch has passed such revisions.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
@@ -421,9 +421,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: ignore progress notifications from etcd, which may send one before the events that it covers (etcd issue
-		// 15220). They are needed only from Pebbledash. In etcd every revision has an event, so the events alone show
-		// the progress.
+		// NB: use progress notifications only if the source runs Pebbledash. etcd may send a notification before the
+		// events that it covers (etcd issue 15220). etcd's notifications are not needed anyway, because every etcd
+		// revision has an event.
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {

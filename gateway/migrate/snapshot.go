@@ -170,7 +170,7 @@ func (m *mirror) copyNewSnapshot(ctx context.Context) error {
 		return err
 	}
 	if !m.src.runsPebbledash && m.batch.lastAcked < m.head {
-		return errOldSnapshot // The next attempt watches from the snapshot's revision.
+		return errOldSnapshot // The next attempt gets the missing revisions from a watch.
 	}
 	return nil
 }

@@ -12,8 +12,8 @@ import (
 )
 
 // A lease expiry at the source does not count as a client write, because leases keep expiring for an hour after the
-// last kube-apiserver has stopped. Such an expiry need not be mirrored: the destination expires the same lease by
-// itself.
+// last kube-apiserver has stopped. It does no harm if such an expiry is not mirrored, because the lease will also
+// expire at the destination.
 
 // A writeGuard detects clients' writes to the source, across all attempts of one Finish.
 type writeGuard struct {

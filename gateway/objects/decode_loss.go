@@ -48,7 +48,8 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message records a Loss for each encoded field that has no counterpart in the Go struct.
+// message compares an encoded protobuf message with its Go struct type, and records a Loss for each field that the
+// struct lacks.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
@@ -81,7 +82,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: protobuf's list wrappers have no Go type.
+		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: the message that wraps each list has no Go struct.
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
 		}

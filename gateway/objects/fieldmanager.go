@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how much older than its object a managedFields entry may be. An entry that is older still is
-	// assumed to have been copied from a manifest.
+	// maxCreateDelay is the longest time by which a managedFields entry may predate the creation of its object. Earlier
+	// entries are assumed to have been copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,9 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Keep only the managedFields entries that this write may have touched. A write updates the timestamp of its
-	// manager's entry, so entries older than the cutoff computed above come from earlier writes. Keep entries without a
-	// timestamp too, because a write to the scale subresource sets none.
+	// Drop the managedFields entries that predate the cutoff computed above. They come from earlier writes, because
+	// every write updates the timestamp of its manager's entry. The exception is a write to the scale subresource,
+	// which sets no timestamp. So keep the entries that have none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

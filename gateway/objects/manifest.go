@@ -47,7 +47,8 @@ var (
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Keep the claim's name in claimRef. Without the name, any other claim could bind the volume.
+		// Remove only these two fields of claimRef, and keep the claim's name. Without the name, any other claim could
+		// bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
 		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
@@ -164,7 +165,8 @@ func dropToken(in map[string]any, list string) {
 
 // IsAutoCreated reports whether the object's owner or the control plane would recreate the object by itself.
 func IsAutoCreated(obj *unstructured.Unstructured) bool {
-	// Objects without a name are internal to kube-apiserver.
+	// An object with a controlling owner is recreated by that owner. An object without a name is internal to
+	// kube-apiserver.
 	if metav1.GetControllerOf(obj) != nil || obj.GetName() == "" {
 		return true
 	}

@@ -87,7 +87,7 @@ func IsBuiltin(path string) bool {
 }
 
 // IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
-// resources by default, so a user who gives that name usually means a custom resource.
+// resources by default. So a user who types the name of one usually means a custom resource with the same name.
 func IsExperimental(path string) bool {
 	r, ok := Resources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

@@ -52,8 +52,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn(i, name) for each value fields[i][name] that must be hidden. fields must be the result
-// of secretFields.
+// forEachHidden calls fn for each value of a Secret that must be hidden. The argument comes from secretFields, and fn
+// receives the index of the map and the value's name in that map.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {

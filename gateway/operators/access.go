@@ -52,9 +52,8 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 // WebSocket to this server with the credentials of the browser's user.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Skip the origin check for requests that come through kube-apiserver, because they carry the Origin header of
-		// kube-apiserver's own client. This is safe, because a web page cannot forge the X-Remote-User header that
-		// marks such requests.
+		// kube-apiserver passes on the Origin header of its clients, so skip the origin check for the requests that it
+		// proxies. These are recognized by the X-Remote-User header, which a web page cannot forge.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -66,8 +65,9 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request came through a kube-apiserver that this member does not trust, or whose authentication settings
-		// it has not loaded yet. The users of that kube-apiserver have no rights in the store.
+		// The request came through a kube-apiserver, but was not authenticated as such. Either this member does not
+		// trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: a
+		// kube-apiserver's users have no rights in the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

@@ -36,9 +36,10 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource that is stored at path, or allResources if the path is unknown. Permissions are checked
-// for the resource that owns the path, whatever name the request used. So a misleading resource name cannot give access
-// to other keys.
+// resource returns the resource that is stored at path, or allResources if the path is unknown.
+//
+// Permission checks use this result, and not the resource name in the request. So a misleading name cannot give access
+// to the keys of another resource.
 func (r *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := r.resources[path]; ok {
 		return known
@@ -60,7 +61,7 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("authentication is disabled, so objects can be read only through localhost; for other addresses, "+
+				errors.New("authentication is disabled, so objects can be read only through localhost; to allow other addresses, "+
 					"enable authentication or require client certificates"))
 		}
 		allowed = allowed || by.MayRead(named.keys(r.prefix))
@@ -94,8 +95,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest scope first. The answer for each scope is cached, so one check of the widest scope covers most
-	// objects.
+	// Put the widest scope first. Authorization decisions are cached, so if the user may read that scope, most objects
+	// need no further check.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -113,7 +114,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 }
 
 // maxReviews limits the number of SubjectAccessReviews that are sent to kube-apiserver for one page of a list. The
-// reviews are sent one at a time, while the request holds one of the few slots for reading the history.
+// limit is needed because the reviews are sent one at a time, and meanwhile the request holds one of the few slots for
+// reading the history.
 const maxReviews = 2000
 
 // A kubeUser represents a user of kube-apiserver for the duration of one request.

@@ -354,8 +354,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Partly means that the history does not cover this key's resource. In that case h.Since is valid only
-			// for that resource, so do not report it for a query over all resources.
+			// If h.Partly is set, the history does not cover this key's resource, and h.Since applies only to that
+			// resource. A query over all resources must not report that value.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -391,7 +391,7 @@ func (p *page) span() member.VersionsRequest {
 	case p.path == "":
 		r.Namespace, at = p.namespace, objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
-		at.name = "" // Read all namespaces, because any of them may have an object with this name.
+		at.name = "" // Scan all namespaces, because any of them may have an object with the requested name.
 	}
 	r.Key, r.End = at.keys(p.prefix)
 	return r

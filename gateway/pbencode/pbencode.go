@@ -63,8 +63,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the threshold at which Event no longer preallocates room for a value, and lets append grow the buffer
-// instead. The builtin make zeroes the memory first, which is slower than append for values this large.
+// largeValue is the value size from which Event lets append grow the buffer, instead of preallocating room for the
+// value. For large values append is faster, because make would first zero the memory.
 const largeValue = 16 << 10
 
 // Event returns the encoding of ev, without PrevKv and without a leading tag and length. It also returns a copy of

@@ -85,7 +85,7 @@ func generate(ctx context.Context) error {
 func linkedIn(path string) (protocompile.SearchResult, error) {
 	name := path
 	if strings.HasPrefix(path, "etcd/") {
-		// etcd's files import each other by full path, but are registered under their base names.
+		// etcd's .proto files import each other by full path, but the protobuf registry knows them by their base names.
 		name = filepath.Base(path)
 	}
 	d, err := protoregistry.GlobalFiles.FindFileByPath(name)

@@ -29,8 +29,8 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required holds the key and the value of each key=value term in the label selector. An object that lacks any of
-	// these strings cannot match, and need not be decoded.
+	// required holds the label keys and values from the selector's key=value terms. An object whose encoding lacks one
+	// of these strings cannot match, and need not be decoded.
 	required [][]byte
 	words    []word
 
@@ -135,8 +135,8 @@ func lowerASCII(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// Set the high bit of each byte that is an uppercase letter. The first sum sets the bit for bytes >= 'A',
-		// and the second sum sets it for bytes > 'Z'.
+		// Set the high bit of each byte that is an uppercase letter. The first addition sets that bit in bytes >= 'A'.
+		// The second addition sets it in bytes > 'Z', which are then excluded.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}

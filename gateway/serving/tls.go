@@ -86,10 +86,11 @@ type source struct {
 	run func(context.Context)
 	// pair holds the loaded certificate and key. It is nil for other kinds of files.
 	pair *dynamiccertificates.DynamicCertKeyPairContent
-	// loggedNotAfter is the expiry of the last certificate chain that was logged as expired. It prevents logging the
-	// same certificate twice.
+	// loggedNotAfter is the expiry time of the last certificate chain that was logged as expired. It prevents logging
+	// the same chain twice.
 	loggedNotAfter time.Time
-	// loggedNotBefore is the start of validity of the last certificate chain that was logged as not yet valid.
+	// loggedNotBefore is like loggedNotAfter, but holds the NotBefore time of the last chain that was logged as not yet
+	// valid.
 	loggedNotBefore time.Time
 	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
 	lastError string
@@ -138,7 +139,7 @@ func checkFiles(names ...string) error {
 	for _, name := range names {
 		content, err := os.ReadFile(name)
 		if err != nil {
-			continue // The loaders already report a read error clearly.
+			continue // The read error is reported later, when the file is loaded.
 		}
 		if err := pemfile.Check(content); err != nil {
 			return fmt.Errorf("cannot load %s: %w", name, err)
