@@ -29,7 +29,7 @@ const (
 	stallCredit = 10 * time.Second
 )
 
-// pinningMethods is the set of methods whose calls pin a state of the store.
+// pinningMethods is the set of methods whose calls pin an old state of the store while they send their answer.
 var pinningMethods = map[string]bool{
 	pb.KV_RangeStream_FullMethodName:          true,
 	pb.Maintenance_Snapshot_FullMethodName:    true,

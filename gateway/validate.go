@@ -87,8 +87,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 }
 
 // checkTxnOps checks each operation of r in isolation. r may have up to maxOps comparisons, and up to maxOps operations
-// in each branch. *opsLeft is how many more comparisons and operations the outermost transaction may contain, including
-// nested ones.
+// in each branch. All levels of nesting share *opsLeft, the number of comparisons and operations that are still
+// allowed.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -178,8 +178,8 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkSize refuses r if its log entry would be larger than limit. It computes the exact encoded size, so frequent
-// kinds of requests try a cheaper estimate first.
+// checkSize refuses r if its log entry would be larger than limit. Computing the exact size is slow, so checkPutSize
+// and checkTxnSize first try a cheap estimate.
 func checkSize(r proto.Message, limit int) error {
 	if proto.Size(r)+logOverhead > limit {
 		return rpctypes.ErrGRPCRequestTooLarge

@@ -61,7 +61,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 		ws.server.refusals.add("a revision has more events than fit in a watch response", slog.Int64("revision", d.Revision))
 		ws.events.Remove(d.Watcher)
 		ws.end(w)
-		// etcd's client reports a cancellation to its caller only if CompactRevision is set.
+		// Set CompactRevision, because without it etcd's client does not report the cancellation to its caller.
 		return ws.send(&pb.WatchResponse{
 			Header: ws.server.header(0), WatchId: w.id, Canceled: true, CancelReason: reasonLargeRevision,
 			CompactRevision: d.Revision + 1,
@@ -265,7 +265,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 type wholeResponse struct {
 	parts [][]byte
 	size  int
-	// taken receives a value for each part that gRPC has freed.
+	// taken receives a value each time gRPC frees one of the buffers in m.parts.
 	taken chan struct{}
 }
 

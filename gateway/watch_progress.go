@@ -126,8 +126,8 @@ func (all *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below visits all n watches in ws.progressWatches. A busy stream therefore runs it only about once in n
-	// calls, so that the average cost of a call does not grow with n.
+	// The loop below visits every watch in ws.progressWatches. If there are n of them, a busy stream runs the loop only
+	// on about every nth call of pushProgress. This keeps the average cost of a call independent of n.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -24,8 +24,9 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// arrivals signals when a request arrives on the call's stream, ws.underlying. Both fields are nil if the transport
-	// does not implement AsyncReceiver. ws.underlying also becomes nil when the client half-closes the stream.
+	// underlying is the call's stream, and ws.arrivals receives its requests without blocking. Both fields are nil if
+	// the transport does not implement AsyncReceiver. ws.underlying also becomes nil when the client half-closes the
+	// stream.
 	underlying *serverStream
 	arrivals   transport.AsyncReceiver
 	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate

@@ -26,12 +26,11 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers. Each kind has its own budget, because clients behind a proxy share one connection. A
-// slow client that fills one budget then does not block the other kinds of answers.
+// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With a single
+// budget, one slow client would delay more of the other clients' calls.
 const (
-	// keptAnswers is the budget for answers that cannot be dropped and produced again later: short answers, and the
-	// answers of calls that are unsafe to repeat. These answers are queued even if the budget is full, but new calls
-	// must then wait.
+	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to repeat. The server
+	// queues these answers even if the budget is full. While it is full, new calls must wait.
 	keptAnswers = iota
 	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. Only
 	// connection-level flow control can delay these answers.

@@ -75,8 +75,8 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget is the [budget] that the call's answer counts against. While the call waits for room, it is the budget
-	// that the call waits for. Otherwise it is nil.
+	// budget is the [budget] that the call's answer counts against, or the one in which the call waits for room. It is
+	// nil if the call neither uses a budget nor waits for one.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element

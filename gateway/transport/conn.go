@@ -85,8 +85,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
 	pingedAt uint32
-	// lastAnswers is the [Answers] that most recently answered a call of this connection. It keeps Answers.Add from
-	// listing the connection once for every answer. Answers.Send clears it.
+	// lastAnswers is the [Answers] collector that most recently answered a call of this connection. Answers.Add checks
+	// it, so that the collector does not record the same connection again for every answer. Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender

@@ -23,7 +23,7 @@ func (c *conn) handleWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.progressAt = c.server.ticks.Load() // The client is reading, even if the socket shows no progress.
+		c.progressAt = c.server.ticks.Load() // A WINDOW_UPDATE counts as progress, even if the socket shows none.
 		c.pumpLocked()
 		return nil
 	}
@@ -122,7 +122,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The client reset a stream that it never opened. Count only repeated resets toward maxIdleFrames.
+	if stream > c.lastID { // The stream was never opened. Only a repeated reset counts toward maxIdleFrames.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

@@ -25,9 +25,9 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping and reports whether it is allowed. A ping that comes less than minInterval after the previous
-// one counts toward maxStrikes. If the server has sent data for any call between the two pings, the count is reset
-// instead.
+// allow records a ping and reports whether it is allowed. A ping is early if it comes less than minInterval after the
+// previous one, and at most maxStrikes early pings are allowed. The count restarts if any call has sent something since
+// the previous ping.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now

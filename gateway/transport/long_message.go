@@ -15,12 +15,12 @@ import (
 // LongMessage is a message that is sent in parts while it is being produced. Its methods must not be called
 // concurrently, except for Wait.
 //
-// Once a unary handler has called SendLong, the response that it returns is ignored. If it returns an error, the stream
-// is reset and the message stays incomplete. The handler must not return Unavailable if it has changed anything,
-// because the client may then retry the call automatically.
+// Once a unary handler has called SendLong, the server ignores the response that the handler returns. If the handler
+// returns an error, the server aborts the call and drops the unsent parts. The handler must not return Unavailable if
+// it has changed anything, because the client may then retry the call automatically.
 //
-// A streaming handler may send any of its messages as a LongMessage. If it returns in the middle of a message, the
-// stream is reset.
+// A streaming handler may send any of its messages as a LongMessage. If the handler returns in the middle of a message,
+// the stream is reset.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.

@@ -409,8 +409,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked marks a call as running and returns true if the call can start now. Otherwise it returns false, and
-// refuses or postpones the call, unless the call is already ending.
+// beginLocked reports whether a call can start now, and if so marks it as running. A call that cannot start is refused
+// or postponed. A call that is already ending is left alone.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -11,8 +11,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits how many writes in a row a goroutine makes if it has other work, as the connection's reader and
-	// the handlers do. A new goroutine writes any remaining output.
+	// maxRounds limits the consecutive writes that the connection's reader or a handler makes itself, because these
+	// goroutines have other work. A new goroutine writes any remaining output.
 	maxRounds = 4
 )
 
@@ -85,8 +85,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the pending output now, without waiting for its turn in c.line.
-// If other calls are waiting in c.line, half of maxOutput is reserved for them, so that new calls cannot starve them.
+// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that are queued to
+// send (c.line). While any calls are queued, half of maxOutput is reserved for them, so that new calls cannot starve
+// them.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -94,8 +95,8 @@ func (c *conn) maySkipLineLocked() bool {
 	return c.outputLen() < maxOutput
 }
 
-// sendQueueLocked sends the first few frames that are queued for a call. If data remains, the call joins
-// c.line, where calls take turns to send.
+// sendQueueLocked sends the first few frames that are queued for a call. If data remains, the call must take turns with
+// other calls to send it (see c.line).
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lineElem != nil {
 		return
@@ -162,7 +163,7 @@ func (c *conn) pumpLocked() {
 	}
 }
 
-// unscheduleSendLocked removes a call from c.line, if it is there.
+// unscheduleSendLocked removes s from c.line, the queue of calls that take turns to send. s need not be in the queue.
 func (c *conn) unscheduleSendLocked(s *Call) {
 	if s.lineElem != nil {
 		c.line.Remove(s.lineElem)
@@ -214,8 +215,7 @@ func (c *conn) flushSoon() {
 }
 
 // flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. If a
-// layer such as TLS wraps the socket, flush makes a small write itself and may block. It leaves a large write to a new
-// goroutine.
+// layer such as TLS wraps the socket, flush may block on a small write, and hands a large write to a new goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but blocks if the client does not read.

@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor gives the timeout for stalled calls when the connection is short of memory. That timeout is
-// Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks.
+// shortTimeoutDivisor determines the shorter timeout that applies to stalled calls when the connection is low on
+// memory. That timeout is Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -11,7 +11,7 @@ const shortTimeoutDivisor = 12
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
-	streamed := 0 // bytes queued for stalled calls that have no budget
+	streamed := 0 // unread bytes of stalled calls that no budget counts
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.unbudgetedBytesLocked()
@@ -43,9 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns how many bytes the call has queued, capped at maxCharge. It returns 0 if a [budget]
-// already counts these bytes. No budget counts streaming calls or LongMessages, so resetStalledLocked uses this method
-// to limit their memory.
+// unbudgetedBytesLocked returns the call's queued bytes, capped at maxCharge, or 0 if a [budget] already counts them.
+// Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their unread bytes instead.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0

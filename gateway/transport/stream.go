@@ -270,15 +270,15 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Write at once. Either the output is already large, or no corked stream is about to add to it.
+		c.flush() // Write at once, because waiting for more output would gain little.
 	case !held:
 		c.flushSoon()
 	}
 	return nil
 }
 
-// Readier is implemented by a Server's streams. It tells a handler whether the next send would block. A handler that
-// sets a timeout on its sends can skip the timer if the send would not.
+// Readier is implemented by a Server's streams. A handler that limits the time of each send can use it to avoid
+// starting a timer for a send that will not block.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

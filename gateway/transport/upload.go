@@ -122,8 +122,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The server widens a call's flow-control window only while the call has an upload turn (see uploads). If no turn
-	// is free, the call queues for one, but not until the client has used half of the current window.
+	// The call needs a wider flow-control window, which it gets only with an upload turn (see [uploads]). If no turn is
+	// free, queue the call once the client has used half of the current window.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)

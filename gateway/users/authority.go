@@ -146,8 +146,8 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token's revision is ahead of the users and roles, as it may be if another cluster issued the token.
-			// As in etcd, such a token permits writes but not reads.
+			// The token has a newer auth revision than by.State, for example because another cluster issued it. As in
+			// etcd, such a token permits writes but not reads.
 			err = auth.ErrAuthOldRevision
 		}
 		return err

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// A LogIn exchanges a password for a token. It calls Authenticate once gateway/admission has admitted the request.
+// A LogIn exchanges a password for a token. It must call Authenticate through admission control (gateway/admission).
 type LogIn func(ctx context.Context, name, password string) (token string, err error)
 
 // IdentifyHTTP returns the caller of an HTTP request. A token or password in the Authorization header takes

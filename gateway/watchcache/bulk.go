@@ -93,7 +93,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close may have emptied h.pendingBulks before b was added.
+		b.releaseView() // Close may have run before b was added, and then missed b's view.
 	default:
 	}
 	h.publishMu.Lock()
@@ -242,8 +242,8 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete of seg, or nil. batches holds the batches of seg that the caller is about to read. If
-// there are none, bulkOf returns nil.
+// bulkOf returns the bulk delete of seg, or nil if there is none. batches is the part of seg that the caller is about
+// to read. If that part is empty, bulkOf returns nil.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	if len(batches) == 0 {
 		return nil

@@ -49,9 +49,9 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed a PrevKv that w needs for the events in s.events. If so, it
-// returns the compacted revision, and the caller must end the watch as compacted. etcd also ends a watch that lags so
-// far. Otherwise lostPrevious returns 0.
+// lostPrevious checks whether a compaction has removed a PrevKv that w needs for the events in s.events. It returns the
+// compacted revision if so, and 0 otherwise. In the first case the caller must end the watch as compacted, as etcd does
+// with a watch that has fallen behind a compaction.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -123,7 +123,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
-	defer func() { clear(s.hits) }() // Do not keep events in memory after the window has dropped them.
+	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
 		next = max(next, p.seg.base+1) // Skip to the start of the segment. The skipped revisions have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.

@@ -124,8 +124,8 @@ type Hub struct {
 	source Source // set by Start
 	window window
 	recent recentLimit
-	// resources holds each resource's cached events and objects. They stay in memory longer than the events in
-	// the window do.
+	// resources holds each resource's cached events and objects. This cache can retain events that Hub.window has
+	// already dropped.
 	resources resources
 
 	// fanned is the revision up to which events have been fanned out. This means that every watcher with new events up
@@ -169,8 +169,9 @@ type Hub struct {
 	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set from [Hub.advance] until the end of [Hub.wakeStreams]. During that time, some watchers with new
-	// events might not be queued on their streams yet, so Hub.fanned must not advance (invariant 4 in doc.go).
+	// passing is set while the hub delivers new events, from [Hub.advance] until the end of [Hub.wakeStreams].
+	// Hub.fanned must not advance meanwhile, because some watchers with new events might not be in their streams'
+	// inboxes yet (invariant 4 in doc.go).
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -476,8 +477,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have grown while h.mu was released, because Hub.join moves it to the end of the window if nothing
-	// is watched. No live watcher needs the events that join skipped, so h.fanned may pass them too.
+	// h.appended may have grown while h.mu was released, because Hub.join skips to the end of the window if nothing is
+	// watched. No live watcher needs the skipped events, so it is safe to advance h.fanned past them.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -486,8 +487,9 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the minimum number of watchers in one wake-up for which the hub calls the OnFanOut callbacks. These
-// callbacks let streams combine their responses into fewer socket writes, which does not pay off for fewer watchers.
+// minFanOut is the number of watchers that the hub must wake at once before it calls the OnFanOut callbacks. These
+// callbacks let streams combine their responses into fewer socket writes. With only a few watchers, combining does not
+// pay off.
 const minFanOut = 8
 
 // announce calls the [Stream.OnFanOut] callback of each stream in h.wakeUps. It does nothing if h.wakeUps has fewer
@@ -540,7 +542,7 @@ func (h *Hub) appendLocked() {
 				}
 				sp.fresh = append(sp.fresh, e)
 			}
-			clear(h.found) // Do not keep spans in memory after their watchers have left.
+			clear(h.found) // Clear the scratch slice, so that it does not keep unwatched spans in memory.
 		}
 		h.appended = b.revision
 	}
@@ -557,8 +559,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim slightly more span logs than were just appended to. Trimming then keeps up with appending, and old events do
-	// not stay in memory for long.
+	// Trim the logs of a few more spans than have just received events, so that trimming keeps up with appending. This
+	// frees old events soon.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -650,7 +652,7 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	for s, revision := range h.waiting {
 		if revision <= fanned {
 			delete(h.waiting, s)
-			// NB: poke the stream even if it is awake, because it may be about to sleep.
+			// NB: call Poke even if the stream is awake, because the stream may be about to sleep.
 			s.Poke()
 		}
 	}

@@ -132,8 +132,8 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Skip resources that have had no events or reads. Also skip names that cannot be label values: duplicates, names
-	// that are too long, and invalid UTF-8. Such names can occur because clients choose the keys that they come from.
+	// Skip resources that have had no events or reads. Also skip a resource if its name is a duplicate, is too long for
+	// a label, or is not valid UTF-8. Names are derived from keys, so a client can create any name.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {

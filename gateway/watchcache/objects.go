@@ -153,7 +153,8 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// Only the newest maxUndo replaced versions are needed. Let the older ones accumulate, and drop them in bulk.
+	// A read needs at most the newest maxUndo entries of o.replaced. Let older entries accumulate, and drop many at
+	// once.
 	if n := len(o.replaced) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -191,7 +192,7 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	if !ok {
 		return nil, nil, false
 	}
-	changed = changed[:o.next-number] // Omit the events that have not been applied yet.
+	changed = changed[:o.next-number] // Omit the events that have not been applied to o.tree yet.
 	return changed, o.replaced[number-o.oldest:], true
 }
 
@@ -252,8 +253,8 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	return cur, true
 }
 
-// undoEntry overrides the tree's version of a key in a view of a past revision. kv is nil if the key did not exist
-// then.
+// undoEntry holds a key as it was at a past revision. A [cursor] uses it instead of the current version in the tree. kv
+// is nil if the key did not exist at that revision.
 type undoEntry struct {
 	key []byte
 	kv  *mvccpb.KeyValue

@@ -17,8 +17,8 @@ type previousValues struct {
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
-	// young and old hold two generations of keys. When young is full, it replaces old. So a key is forgotten if it does
-	// not change for a whole generation.
+	// young and old map keys to their newest versions. Changed keys are added to p.young. When p.young is full, it
+	// becomes p.old, and the former p.old is discarded. So keys that have not changed recently are forgotten.
 	young map[string]*lastVersion
 	old   map[string]*lastVersion
 }

@@ -39,8 +39,8 @@ const (
 	// Larger resources are read through the store's block cache, which needs less memory. Caching their objects would
 	// save a third of the CPU time of a list, but would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter is the number of cache hits on other resources after which a resource counts as unused. Loading the
-	// objects of one resource may evict only the objects of unused resources.
+	// unusedAfter protects recently read resources from eviction. A load may evict a resource's objects only if the
+	// cache has served this many hits on other resources since that resource was last read.
 	unusedAfter = 100
 )
 
@@ -90,9 +90,10 @@ type resources struct {
 	// byPath is copy-on-write. mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which the event history of a newly cached resource begins.
+	// origin is the starting point for new histories: the history of a newly cached resource begins after this
+	// revision.
 	//
-	// Invariant: a resource that has no history yet has had no events above origin.
+	// Invariant: every resource that has had an event above origin already has a history.
 	origin int64
 	// created counts the resources that were created.
 	created int64
@@ -132,9 +133,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Load the map once, and use it for both the lookup and the maxResources check. The same applies under the lock
-	// below. With two loads, another goroutine could add this resource in between and fill the map. getOrCreate would
-	// then return nil for a resource that exists, and the resource's history would silently miss an event.
+	// The lookup and the maxResources check must use the same version of the map, both here and under the lock below.
+	// Otherwise another goroutine could add this resource between the two, and fill the map. getOrCreate would then
+	// return nil although the resource exists, and its history would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -239,10 +240,10 @@ func (rs *resources) shrinkHistories() {
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than half of an equal share of the limit.
+		// Halve every history that is larger than limit / (2 * number of resources).
 		//
-		// This frees about a quarter of the limit or more, so it is rarely needed. The histories that are left alone
-		// hold at most half of the limit together, so those that are halved hold more than half.
+		// The smaller histories add up to at most half of the limit, so the larger ones hold more than half. One round
+		// therefore frees about a quarter of the limit or more, and rounds are rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -253,8 +254,8 @@ func (rs *resources) shrinkHistories() {
 	}
 }
 
-// makeRoom reduces the size of the cache to rs.maxBytes. It first evicts cached objects, one resource at a time, in
-// least recently read order. If that is not enough, it drops the oldest events of r.
+// makeRoom reduces the size of the cache to rs.maxBytes. It first evicts cached objects, starting with the resource
+// that has gone unread the longest. If that is not enough, it drops the oldest events of r.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {

@@ -131,16 +131,15 @@ type Stream struct {
 	// s.nextWork or s.inbox.
 	nextWork []*Watcher
 
-	// maxShown is the highest revision that the stream has shown to its client.
+	// maxShown is the highest revision that the stream has reported to its client in any response.
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the lowest revision that the answer to the pending progress request may report. It is 0 if no
-	// request is pending.
+	// minProgress is the lowest revision that can answer the oldest pending progress request. It is 0 if no request is
+	// pending.
 	minProgress int64
-	// lastRequested is the lowest revision that can answer the newest progress request. It may be above minProgress if
-	// several requests are pending. The newest request stays pending until a notification reports at least this
-	// revision.
+	// lastRequested is the lowest revision that can answer the newest progress request. If several requests are
+	// pending, it may be above minProgress, which belongs to the oldest request.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -182,7 +181,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether [Stream.Next] is in the middle of a cycle, and the next watcher to serve is not catching up.
+// InCycle reports whether [Stream.Next] has another watcher to serve in its current cycle (see [Stream]). It returns
+// false if that watcher is still catching up.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when Next may have work, and after Poke.

@@ -34,8 +34,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the segment's bulk delete, or nil. Do not read it until segment.n is positive. A segment with a bulk
-	// delete has only one batch, which holds any other events of that revision.
+	// bulk is the segment's bulk delete, or nil. It may be read only once segment.n is positive. A segment with a bulk
+	// delete has only one batch. That batch holds the revision's other events, if there are any.
 	bulk *bulk
 	// bytes is the segment's size, and events is its number of events. The publisher updates both fields. If the
 	// segment holds a bulk delete, window.grow updates them too.
@@ -56,7 +56,7 @@ func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
 	}
-	size := 0 // Count the events here. seg.events must not be read without the window's lock, because window.grow changes it.
+	size := 0 // Recount the events: reading seg.events would race with window.grow.
 	for i := range seg.batches[:seg.n.Load()] {
 		size += len(seg.batches[i].events)
 	}
@@ -193,8 +193,8 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: use <, not <=. If w.fanned equals oldestEnd, the hub has read the whole oldest segment, but Hub.pos may still
-	// point into it.
+	// NB: compare oldestEnd with <, not <=. If it equals w.fanned, the hub has read the whole oldest segment, but the
+	// hub's read position (Hub.pos) may still point into that segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

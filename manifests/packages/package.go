@@ -177,8 +177,8 @@ func (r *release) units() (template, unit []byte, err error) {
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")
 	unit = replace(unit, "Pebbledash, member %i", summary)
 	unit = replace(unit, "/etc/pebbledash/%i.env", "/etc/pebbledash/pebbledash.env")
-	// Also list the data directory in StateDirectory. A restore that is run as root leaves that directory owned by
-	// root, and systemd then corrects the owner.
+	// A restore that is run as root leaves the data directory owned by root. List that directory in StateDirectory too,
+	// so that systemd corrects its owner.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
 		err = errors.New("cannot convert pebbledash@.service to a plain unit: an unexpected %i remains")

@@ -10,8 +10,7 @@ import (
 	"syscall"
 )
 
-// An HTTP server may have at most maxHTTP connections. They also must not use more than 1/filesPerHTTP of the process's
-// limit on open files.
+// The limit on an HTTP server's connections is min(maxHTTP, FileLimit()/filesPerHTTP).
 const (
 	maxHTTP      = 1024
 	filesPerHTTP = 8
