@@ -48,8 +48,8 @@ func escape(s string, allowed []string) string {
 
 // Writer applies [EscapeText] to each write.
 //
-// Put any buffering after the Writer, not before it. A buffer could split a UTF-8 character or an allowed escape
-// sequence across two writes, and Writer would then escape both parts.
+// Do not wrap a Writer in a buffer; buffer its destination instead. A buffer could split a UTF-8 character or an
+// allowed escape sequence across two writes, and Writer would then escape both parts.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

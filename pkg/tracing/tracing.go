@@ -32,8 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed apply to a write that changed nothing, and so has no raft entry. Between these steps,
-	// the write waits until the sequencer's epoch is confirmed and the changes that it has read are applied.
+	// Confirming and Confirmed mark the start and the end of a wait. Only a write that changed nothing has these steps,
+	// because it has no raft entry. It waits until raft has confirmed the sequencer's epoch, and until every change
+	// that the write saw is applied.
 	Confirming
 	Confirmed
 

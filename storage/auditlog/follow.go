@@ -121,8 +121,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips a request if it ended before
-// this member's history of its key begins (see Config.Horizon).
+// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips the requests that are older
+// than the history that this member keeps for their keys (see Config.Horizon).
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -67,9 +67,9 @@ const (
 
 // durationClasses divides requests into classes by duration. Each element is the longest duration of a class.
 //
-// The classes keep Find's scans short. Rows are sorted by end time, and a request that overlaps an interval may
-// end after the interval. So Find must scan beyond the interval's end, by the longest duration of the class.
-// Most requests are short, and for their class this extra scan is small.
+// The classes keep Find's scans short. Rows are sorted by the request's end time, and a request that overlaps an
+// interval can end after it. So Find must scan past the interval's end, as far as the longest duration in the class.
+// Most requests are in the shortest class, where this extra scan is small.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

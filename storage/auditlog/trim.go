@@ -64,8 +64,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes each
-// request that ended before its key's history begins (Config.Horizon).
+// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes the
+// requests that are older than the history of their keys (see Config.Horizon).
 //
 // It returns a lower bound on the end times of the remaining requests, also as a Unix time in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
@@ -100,9 +100,9 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are normally timestamps. The last one lies in the future, so the clock was once far ahead,
-		// and the numbers have only been incremented since. They no longer show an entry's age, so keep a fixed number
-		// of entries instead.
+		// Sequence numbers are normally timestamps, but the last one lies in the future. So the clock was once far
+		// ahead, and each number since then has been the previous one plus 1. Such numbers do not show an entry's age,
+		// so keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -53,21 +53,21 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // exist only in memory. The signature also covers the auth table's secret, so disabling authentication invalidates all
 // tokens.
 //
-// This format is versionOwn. Older releases support only versionShared, which is weaker: it signs with the auth table's
-// secret, which is in every backup. All members issue versionShared tokens while the cluster may contain an older
-// release. After the switch to versionOwn, a member still accepts versionShared tokens until one TTL after its process
-// last saw that format in use (see lastSharedAt).
+// As in etcd, a token expires one TTL after its last use, but each member knows only of the uses that it has served.
+// When a member first sees a token, it counts the TTL from the time of issue. It uses the issuer's clock for this,
+// because clocks differ. So a member may refuse a token that is still in use at another member. The client then logs in
+// again. As in etcd, a restarted member also refuses the tokens that it issued before the restart.
 //
-// As in etcd, a token expires one TTL after its last use, but each member tracks only the uses that it has served. For
-// a token that it has not seen before, a member counts the TTL from the time of issue, on the issuer's clock. So it may
-// refuse a token that is still in use at another member. The client then logs in again.
-//
-// As in etcd, a restarted member refuses the tokens that it issued before the restart.
+// The token format described above is called versionOwn. Older releases support only the weaker format versionShared.
+// Its signing key is the auth table's secret, which is in every backup. All members issue versionShared tokens as long
+// as the cluster may contain an older release. After the switch, a member accepts such tokens for at most one more TTL
+// (see lastSharedAt).
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is the last time that simpleTokens.version returned the old token format, versionShared. It is in
-	// Unix nanoseconds on this member's clock, or 0 if that has never happened.
+	// lastSharedAt is when this process last found that the cluster still uses the old token format, versionShared.
+	// Such tokens are accepted for one TTL after that. The value is in Unix nanoseconds on this member's clock, or 0 if
+	// it never happened.
 	lastSharedAt atomic.Int64
 	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
 	member, processID uint64

@@ -127,8 +127,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. There can be several: a backup taken in the middle of a segment's revisions
-		// sorts before that segment, so it may already have started a new span.
+		// Merge all spans that s overlaps. A segment can overlap several spans: a backup that was taken within the
+		// segment's revisions sorts before the segment, and may have started a span of its own.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -172,8 +172,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Consider only the segments that end before the next backup's revision. The later ones do not indicate a hole:
-		// Prune may have kept them for that backup, and removed the earlier ones on purpose.
+		// Look only at the segments that end before the next backup's revision. A gap before a later segment is not a
+		// hole, because Prune may have removed the segments in that gap on purpose.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

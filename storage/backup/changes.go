@@ -47,7 +47,7 @@ type ChangesHead struct {
 	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is a moment when revision To was the member's newest revision. It is read from the member's clock.
+	// Time is a time, on the member's clock, at which the member was at revision To.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
@@ -134,9 +134,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that a version from before the change set still exists, so that a restore keeps it. rev is the
-// version's revision, and is at or below ChangesHead.After. AddKept is used only if a compaction has removed some of
-// the set's changes (see [ChangesHead.Gap]).
+// AddKept records that the version at revision rev still exists, so that a restore keeps it. The version must predate
+// the change set: rev is at or below ChangesHead.After. Only change sets with [ChangesHead.Gap] have such records.
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {

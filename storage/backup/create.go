@@ -66,7 +66,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		return "" // Older releases cannot read file names that include a generation.
+		return "" // A directory needs no generations, and older releases could not read such file names.
 	case ok:
 		return generation
 	case c.Previous == nil:
@@ -242,9 +242,9 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked is called if the lock expired while the manifest m was being written. In that case a Prune may
-// have started without seeing the manifest. checkUnlocked returns nil only if the manifest's files are safe
-// from that Prune.
+// checkUnlocked checks that the files of m are safe although the lock expired while m was being written. A Prune may
+// have started in that time without seeing m. checkUnlocked returns an error if that Prune has removed a file of m, or
+// still could.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):

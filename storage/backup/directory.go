@@ -61,9 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. Report a manifest or the REPOSITORY file anyway, because it
-			// may still exist, and omitting it would be dangerous: Prune would delete the files that the manifest
-			// lists, and a writer would overwrite REPOSITORY.
+			// The file was listed, but Stat cannot find it. It may still exist, so report it anyway if it is a manifest
+			// or the REPOSITORY file. If a manifest were omitted, Prune would delete that backup's files. If REPOSITORY
+			// were omitted, a writer would overwrite it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

@@ -128,15 +128,15 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e is an older state of the same cluster as other.
+// isBehind reports whether e and other belong to the same cluster, and e is the older state.
 //
-// REQUIRES: the newest backup of e's [Line] is newer than that of other's Line.
+// REQUIRES: e's [Line] has a more recent backup than any in the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone does not show that e is older, because restoring a cluster also lowers its revision. So e
-	// must have an earlier time too.
+	// Restoring a cluster lowers its revision, so a lower revision alone does not show that e is older. Its time must
+	// be earlier too.
 	//
-	// The time is ignored if e is an Unconfirmed backup with no segments after it, because such a backup can be recent
-	// and still hold stale data.
+	// The exception is an Unconfirmed backup with no segments after it. Such a backup can be recent and still hold
+	// stale data, so only its revision counts.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -206,18 +206,21 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the longest time between two consecutive backups or segments that is never treated as a clock jump.
+// minJump is the threshold for clock jumps. If consecutive backups or segments are at most minJump apart, the clock is
+// assumed not to have jumped between them.
 const minJump = time.Minute
 
-// jumpsOver reports whether the clock skipped time t by jumping forward between span.steps[i] and span.steps[i+1]. Each
-// step is a backup or a segment.
+// jumpsOver reports whether the clock jumped forward past t between span.steps[i] and the next step. A step is a backup
+// or a segment.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval alone does not prove that the clock jumped. There must also be a step whose time is out of order:
-	// either a step before i with a time in (t, to), or a step after i+1 with a time in (from, t).
+	// A long interval alone does not prove that the clock jumped. The time of some other step must also be out of
+	// order, in one of two ways:
+	//   - An earlier step has a time in (t, to).
+	//   - A later step has a time in (from, t).
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }

@@ -18,18 +18,16 @@ type Pruned struct {
 	Bytes int64
 }
 
-// Prune removes the backups that the rule does not keep, and then the files and segments that no
-// backup needs. If it is interrupted, the next Prune completes the work.
+// Prune removes the backups that the rule does not keep, and then the files and segments that no backup needs. If it is
+// interrupted, the next Prune completes the work.
 //
-// The process that runs Prune may freeze at any point. If the repository is in a bucket, its lock may expire
-// meanwhile, and Prune may then resume while new backups are being added. That is safe, without relying on any
-// clock:
+// If the process freezes, its lock on a bucket may expire. Prune may then resume while other processes are adding
+// backups. This is safe for two reasons, neither of which relies on a clock:
 //
-//  1. Prune first lists the repository, and then takes the lock. It gives up if a backup was added in between.
-//     So every backup either is in the listing, or begins after the listing.
-//  2. A backup that begins later uses only two kinds of files, and Prune keeps both. The first kind is the files of the
-//     newest backup. The second is the files written since that backup, which Prune recognizes by the [File.Generation]
-//     in their names.
+//  1. Prune lists the repository before it takes the lock, and gives up if a backup was added in between. So any
+//     backup that is missing from the listing began after the listing.
+//  2. Such a backup uses only the files of the newest listed backup, and files written since then. Prune keeps both.
+//     It recognizes the latter by the [File.Generation] in their names.
 //
 // TestFrozenPrune freezes Prune before each of its requests to the store.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
@@ -102,8 +100,8 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	return c, stored, lock, nil
 }
 
-// isCurrent reports whether the named object in files/ was written since the newest backup, judging by the
-// [File.Generation] in its name. Prune keeps such an object, because a new backup may use it.
+// isCurrent reports whether the named object in files/ was written after the newest backup was added. The
+// [File.Generation] in the name shows this. Prune keeps such an object, because a backup in progress may use it.
 func (c *Catalog) isCurrent(name string) bool {
 	_, generation, ok := strings.Cut(name, generationSeparator)
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
@@ -118,9 +116,11 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// An unreadable manifest may be intact, and only need another encryption key or a newer release. Its time is
-		// unknown, so Prune cannot tell whether a time-based rule would keep it. Continue only if the rule sets nothing
-		// but Last, and at least rule.Last newer backups are intact.
+		// A manifest that cannot be read might still be intact: it could need another encryption key or a newer
+		// release. Prune does not know that backup's time, so it cannot apply a time-based rule to it. Continue only if
+		// both conditions hold:
+		//   - Last is the only field of the rule that is set.
+		//   - At least rule.Last newer backups are intact.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -140,14 +140,13 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. The last argument is the result of Retention.keeps.
+// unneededSegments returns the segments that Prune may remove, given the map of kept backups from Retention.keeps.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// The segments of a [Line] that has no backups left (c.orphans) are never needed. A restore replays only the
-	// segments after its backup, and any future backup will be newer than they are.
+	// A restore replays only segments that are newer than its backup. So the segments of a [Line] with no backups left
+	// (c.orphans) are never needed: any future backup will be newer than all of them.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup that must stay restorable together with its segments. The segments before it are
-		// unneeded, because a restore replays only the segments after its backup.
+		// Find the oldest backup whose later segments must be kept. No restore needs the segments before that backup.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

@@ -82,7 +82,8 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
-	// Keep reports whether to keep a record of the checkpoint, such as a user or an alarm. See mvcc.Adoption.Keep.
+	// Keep reports whether the restore keeps one of the checkpoint's records, such as a user or an alarm. See
+	// mvcc.Adoption.Keep.
 	Keep func(table, row string) bool
 	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.
 	Bump int64
@@ -168,7 +169,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		clear(rs.leases.fallback) // Each increment is applied in full, so earlier fallback leases are not needed.
+		// Increments are applied in full and in order, so older fallback leases are not needed.
+		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
 				return rs.apply(ctx, changes, changes.Head.To.Revision, false)
@@ -220,8 +222,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set continues the restored state, and not another history with the same revision numbers.
-	// Both must have the same checksum for revision from.Revision (see [Mark]).
+	// Check that the change set continues the restored state. It could instead come from another cluster history that
+	// has the same revision numbers. In that case its checksum for from.Revision differs from from.Sum (see [Mark]).
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

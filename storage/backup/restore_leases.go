@@ -12,15 +12,15 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases that a change set has mentioned, and those that were removed from leaseSet.live. It is
-	// cleared before each increment is applied.
-	//
-	// If a restored key refers to a lease that is not in leaseSet.live, the restore takes the lease from fallback. That
-	// happens in three cases:
+	// fallback is where the restore looks for a key's lease if leaseSet.live lacks that lease. This happens in three
+	// cases:
 	//   - The restore stops in the middle of a [Segment].
 	//   - The lease was revoked while the member was producing the last change set.
 	//   - The restore skipped the segment that granted the lease. Segments that end at the same revision are
 	//     sorted by time, so their order can be wrong if the members' clocks differ.
+	//
+	// The map holds the leases that appeared in a change set or were removed from leaseSet.live. It is cleared before
+	// each increment is applied.
 	fallback map[int64]mvcc.Lease
 }
 

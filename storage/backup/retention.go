@@ -19,14 +19,16 @@ type Retention struct {
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is a lower bound on the expected time between unscheduled backups (see nextSteadyTime).
+// minInterval is the shortest backup interval that nextSteadyTime assumes for backups without a schedule.
 const minInterval = time.Hour
 
 // nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
 //
-// Retention measures the ages of backups in steady time, so that a clock jump or a long pause does not expire them all
-// at once. Steady time follows the clock, but advances by at most one backup interval from one backup to the next. The
-// argument scheduled gives that interval. If it is 0, the interval is estimated.
+// Steady time follows the clock, but advances by at most one backup interval from one backup to the next. Retention
+// measures ages in steady time and never reads the clock. So a clock jump or a long pause cannot expire all backups at
+// once.
+//
+// The last argument is the interval of the backup schedule. If it is 0, the interval is estimated.
 func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -62,23 +64,23 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep the newest rule.Last backups, and those that are less than rule.Within older than the newest one. Also
-		// keep the last backup before that period, because a restore to the start of the period needs it.
+		// Keep the newest rule.Last backups. Also keep all backups in the period of length rule.Within that ends at the
+		// newest backup. A restore to the start of that period needs the last backup before it, so keep that one too.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// A Line (one unbroken history of a cluster) may have ended in a disaster, which makes its last backup valuable. So
-	// keep the last backup of each Line, unless that backup is older than every backup kept so far.
+	// A Line (one unbroken history of a cluster) may have ended because the cluster was lost, which makes its last
+	// backup valuable. So keep the last backup of each Line, unless it is older than every backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Segments that are newer than windowStart must stay restorable, even if they belong to a different [Line] than
-		// windowStart. If l has such segments, keep its last backup before windowStart, because a restore starts from a
-		// backup.
+		// Every segment that is newer than windowStart must stay restorable, and a restore starts from a backup of the
+		// segment's own [Line]. So if l has such segments but does not contain windowStart, keep l's last backup before
+		// windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

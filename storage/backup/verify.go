@@ -135,11 +135,11 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds h to v.Damage, unless the [Hole] is harmless: that is, a compaction caused it and a later backup
-// exists.
+// checkHole adds h to v.Damage, unless the [Hole] is harmless. A hole is harmless if a compaction caused it and a later
+// backup exists.
 //
-// To find the cause, checkHole reads the first segment after the hole. It returns an error if the verdict depends on
-// that segment and the store fails to deliver it.
+// To find the cause, checkHole reads the first segment after the hole. If a later backup exists but the store fails to
+// deliver that segment, checkHole cannot decide, and returns an error.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

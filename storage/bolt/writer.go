@@ -139,8 +139,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: keys of %d bytes are too long for Reserve", maxKey)
 	}
-	// Reserve the leaf pages. In each one, the header and up to 1/maxWaste of the space hold no rows. The last leaf may
-	// be almost empty.
+	// Reserve the leaf pages for the worst case. Each page has a header, and wastes up to 1/maxWaste of its space. The
+	// last leaf may be almost empty.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
@@ -181,9 +181,9 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit and the leaf is nearly full, close the leaf. If the leaf still has much room, let it
-	// grow into overflow pages, because closing it would waste that room. For example, a value of 3/4 of a page
-	// would leave the other 1/4 empty.
+	// If the row does not fit, close the leaf, but only if it is nearly full. Otherwise let the leaf grow into overflow
+	// pages, so that its free space is not wasted. For example, closing a leaf after one value of 3/4 of a page would
+	// waste the other 1/4.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -249,8 +249,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full, so e starts a new page. A branch page needs at least minBranch elements, so move the full
-		// page's last element to the new page too.
+		// The page is full, so e starts a new page. Move the full page's last element to the new page too, because
+		// every branch page needs minBranch elements. The condition n > minBranch leaves enough in the full page.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key

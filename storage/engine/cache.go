@@ -11,8 +11,8 @@ import (
 //   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
 //   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
-	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. Some
-	// growth is allowed, so that an empty cache can still cache blocks.
+	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. If it were
+	// 0, an empty cache could not store any blocks during that time.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
 	evictionStep = 1 << 20
@@ -35,7 +35,7 @@ type Cache struct {
 	budget int64
 	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
-	// holders counts the calls of LimitGrowth that are not released yet.
+	// holders is the number of LimitGrowth calls whose release function has not been called yet.
 	holders int
 	// sizeBeforeHold is the cache's size just before LimitGrowth took effect. The cache shrinks back to this size when
 	// the last caller releases the limit.
@@ -92,9 +92,9 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size, and then resets the limit to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Pebble subtracts its reservation for memtables from the cache's limit, but does not report how large the
-	// reservation currently is. So the limit that yields the wanted size cannot be computed. Instead, lower the
-	// limit in steps until the cache is small enough.
+	// The cache's limit also covers memtables, but Pebble does not report how much it has reserved for them. So there
+	// is no way to compute the limit that leaves exactly size bytes for blocks. Instead, lower the limit in steps until
+	// the cache is small enough.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

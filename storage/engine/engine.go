@@ -54,11 +54,11 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they are spread over more than this many blob files. Open raises this
-	// limit if the memtables are small.
+	// Rewrite the values of a key range once they are spread over more than this many blob files. The function Open
+	// raises this limit if the memtables are small.
 	//
-	// A lower limit does not speed up lists, because each blob file is sorted by key. A limit of 20 doubles the
-	// database's CPU time under sustained puts of 1 KiB.
+	// A limit of 20 would double the database's CPU time under sustained puts of 1 KiB. It would not speed up range
+	// reads, because each blob file is already sorted by key.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -70,8 +70,8 @@ const (
 	// An LSM compaction starts once about unsortedBytes of data have been flushed. Writes stall if the unflushed
 	// memtables reach the same total size.
 	unsortedBytes = 128 << 20
-	// An LSM compaction starts after a number of flushes, which lies between minRuns and maxRuns. Until then, each
-	// flush adds a sorted run that reads must visit.
+	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction (see Config.runs). Until that
+	// compaction, each flush adds a sorted run that reads must visit.
 	minRuns, maxRuns = 4, 16
 )
 

@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use large files. With the default of 2 MiB, a memtable's values are scattered over many files. Pebble then
-	// rewrites the values sooner, and writes 1.2 times as much to disk.
+	// Use large files. With the default of 2 MiB, a flush scatters the values over many files. Pebble then has to
+	// rewrite the values sooner, and writes 1.2 times as much to disk.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -71,8 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// With Config.Packed, keep all versions of a key together, because they compress better that way. So disable
-	// Pebble's value blocks, which would store the older versions apart from the newest.
+	// Pebble's value blocks store a key's older versions apart from its newest one. Disable them with Config.Packed,
+	// because the versions compress better when they are together.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.

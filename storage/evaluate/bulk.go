@@ -50,7 +50,7 @@ type selectionID struct {
 	group mvcc.GroupID
 	lease int64
 	start string
-	// end is the span's end key, or "\x00" if the span has no upper bound.
+	// end is the span's end key, or "\x00" if the span has no upper bound. No bounded span has that end key.
 	end string
 }
 
@@ -120,9 +120,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan that finds the keys to delete: boundedContext aborts the scan after this many of
-	// its periodic calls of ctx.Err. Limiting the number of keys found would not bound the work, because the scan may
-	// skip many deleted keys that are still on disk.
+	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan calls ctx.Err periodically,
+	// and boundedContext aborts it after this many calls. A limit on the number of keys found would not be enough,
+	// because the scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -330,8 +330,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers the version of key that has the given mod revision. It
-// calls readHead for that version's metadata only if it needs to know the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete covers the version of key at revision mod. readHead must return
+// that version's metadata. It is called only if the result depends on the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

@@ -23,7 +23,8 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether the core group has recorded that group g may attach keys to the lease.
+	// Joined reports whether group g has joined the lease. A group must join a lease before it attaches keys to it. The
+	// core group records which groups have joined.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
@@ -39,12 +40,11 @@ type Config struct {
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction in the core group's applied log entries. If Compacted is
-	// nil, the state's compacted revision is used.
+	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
+	// Compacted is nil, the state's compacted revision is used.
 	//
-	// NB: Compacted must return the new revision as soon as the entry is applied, although the compaction itself takes
-	// effect later. Otherwise the evaluator could accept a second compaction at a lower revision, which no replica
-	// could apply.
+	// NB: a compaction takes effect some time after its log entry is applied, but Compacted must report it at once.
+	// Otherwise the evaluator could accept a second compaction at a lower revision, which no replica could apply.
 	Compacted func() int64
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
@@ -136,8 +136,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache of key metadata instead of updating it. The keys of a large log entry would evict everything
-		// else anyway, and a bulk delete may have removed keys that are cached.
+		// Clear the cache of key metadata instead of updating it. If the log entry has many keys, they would evict
+		// everything else anyway. If it has a bulk delete, the cache may hold deleted keys.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -171,8 +171,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group other than core may attach keys to a lease only after core has recorded this (see [Leases.Joined]).
-		// Only a [MultiGroup] can write that record. If the record exists, so does the lease.
+		// A group other than core must join a lease before it attaches keys to it (see [Leases.Joined]). Only a
+		// [MultiGroup] can make it join. If the group has joined, the lease is known to exist.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}

@@ -15,8 +15,8 @@ const headOverhead = 96
 // The Evaluator keeps the cache up to date with the writes that it evaluates. Any write to the group that bypasses the
 // Evaluator is followed by Evaluator.Reset.
 type heads struct {
-	// New entries go into the map young. When that map is full, it becomes the map old, whose previous entries are
-	// dropped.
+	// The cache has two generations, and new entries go into the young one. When it is full, it replaces the old
+	// generation, and an empty map takes its place.
 	young, old map[string]headOrNone
 	bytes      int
 }

@@ -26,8 +26,7 @@ var (
 //
 // Revisions that already exist are skipped, so it is safe to resend them, even in different batches.
 type Mirror struct {
-	// After is the source's revision just before the first element of Revisions. The source has no changes between the
-	// two.
+	// After is the source's last revision before Revisions[0]. The source has no changes between the two.
 	After int64
 	// Grants lists the leases to create. A lease that already exists gets the new TTL.
 	Grants []LeaseGrant
@@ -197,8 +196,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves two revisions for a [Mirror]: that of its first change, if it has one, and its last
-// revision. This keeps the Mirror's revisions from being published before it is applied.
+// reserveMirroredRevisions reserves the revision of a [Mirror]'s first change, if any, and the Mirror's last revision.
+// The reservations prevent the Mirror's revisions from being published before they are applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

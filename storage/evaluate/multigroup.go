@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps a lease's ID to the
-	// groups, other than core, that may attach keys to the lease.
+	// joined holds the changes that this batch has made to Leases.Groups. It maps the ID of each affected lease to its
+	// new list of groups. As in Leases.Groups, the list omits the core group.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,8 +58,8 @@ func (c *MultiGroup) Begin() {
 	c.reset()
 	c.base = c.newest
 	if c.cfg.Present != nil {
-		// NB: start from the newest revision that clients can see. c.base may be higher, but the additional revisions
-		// change only groups that this batch does not touch.
+		// NB: start from the newest revision that clients can see, not from c.base. Any revisions between the two
+		// belong to groups that this batch does not touch.
 		c.newest = c.cfg.Present()
 	}
 	c.begin()

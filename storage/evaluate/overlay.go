@@ -114,8 +114,8 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is a shared deletion marker. [workingState.unapplied] returns it for a key whose newest unapplied
-	// version has since been deleted by a BulkDelete.
+	// tombstone is a shared deletion marker. [workingState.unapplied] returns it in place of an unapplied version that
+	// a later BulkDelete has deleted.
 	tombstone *version
 }
 

@@ -102,7 +102,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
 	}
-	// Open the cursor first, so that a compaction cannot fail the read after w.Begin has been called.
+	// Open the cursor before calling w.Begin. Once the cursor is open, a compaction can no longer make the read fail.
 	cur, err := src.scan(ctx, span)
 	if err != nil {
 		return res, err

@@ -42,7 +42,7 @@ type request struct {
 	// ops lists the operations that a transaction runs, including those of nested transactions. It is set only if the
 	// transaction may need an [mvcc.BulkDelete].
 	ops []Op
-	// counts caches the results of request.recount: how many keys each of the request's bulk deletes selects.
+	// counts caches the number of keys that each of the request's bulk deletes removes (see request.recount).
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
@@ -76,9 +76,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: Config.Next can return less than the provisional revision, hence the max. This happens if this member has
-	// applied the changes of a new sequencer, but has not yet noticed that it was replaced. The revision chosen here
-	// then does not matter, because this request's log entry will be dropped.
+	// NB: the max is needed because Config.Next can return less than the provisional revision. That happens if a new
+	// sequencer has replaced this one, and this member has applied the new sequencer's changes without noticing yet. In
+	// that case the revision does not matter, because the request's log entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -110,9 +110,9 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so it reports the revision just before r.main. That
-		// revision may belong to a write in another group. It is still safe to report, because it becomes visible to
-		// clients no later than r.main.
+		// This op ran before the transaction's first change, so report r.main - 1. A write in another group may have
+		// taken that revision. Reporting it is still safe: once clients can see r.main, they can see all earlier
+		// revisions.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != assumed {

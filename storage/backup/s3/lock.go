@@ -19,8 +19,8 @@ import (
 // lock, and then lists the others. So if two processes lock at the same time, at least one of them sees the other's
 // lock. The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
 //
-// A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss, but
-// backup.Repository.Prune is safe even if the loss goes unnoticed.
+// A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss.
+// Even if it does not, backup.Repository.Prune remains safe.
 const (
 	locksName = backup.LocksName
 	// lockRefresh is the interval between two writes of a lock.
@@ -129,12 +129,12 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The timestamp of our own lock stands in for the bucket's current time. Another lock has expired if both
-		// conditions hold:
-		//   - The two timestamps differ by more than lockLife. The other lock's timestamp can be the later one,
-		//     if the bucket's clock was set back.
-		//   - The other lock has not been rewritten since firstListing. This check is needed because our own
-		//     timestamp is out of date if this process froze after it wrote its lock.
+		// Use the timestamp of our own lock as the bucket's current time. Another lock has expired if both conditions
+		// hold:
+		//   - Its timestamp differs from ours by more than lockLife, in either direction. It can be ahead of ours if
+		//     the bucket's clock was set back.
+		//   - It has not been rewritten since firstListing. Without this check, a live lock could look expired if
+		//     this process froze after writing its own lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -16,10 +16,10 @@
 //	  lease grant   id, ttl
 //	  lease revoke  id
 //	  checkpoint    list of (id, seconds)
-//	records         table, version, list of (flags (set), key, value)
-//	mirror          after, list of (lease, ttl), list of revisions,
+//	  records       table, version, list of (flags (set), key, value)
+//	  mirror        after, list of (lease, ttl), list of revisions,
 //	                list of revoked leases, compacted revision
-//	  revision      revision, list of (flags (deleted), sub, key and,
+//	    revision    revision, list of (flags (deleted), sub, key and,
 //	                unless deleted, value, create, version, lease)
 //	compare         target and result: a byte each, key, end, number, value
 //	result          flags (more, succeeded, which optional fields follow),
