@@ -134,7 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// If this is a retry, an earlier attempt has found too many keys. Keep errMany, and do not scan again.
+		// On a retry, skip the scan and leave err set to errMany, because an earlier attempt has already found too many
+		// keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -270,7 +271,7 @@ func (r *request) loosen(g *Range) *Range {
 	return &loose
 }
 
-// finish applies the range's filters and limit once the revision is known.
+// finish applies the Range's filters and limit to its result. It is called once the request's final revision is known.
 func (l *deferredFilter) finish() {
 	res := l.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(l.op, kv) })

@@ -46,7 +46,7 @@ type scope interface {
 	// mayRevoke returns an error if the lease must not be revoked.
 	// REQUIRES: the lease exists.
 	mayRevoke(lease int64) error
-	// change encodes the effect of a change. Calls are in revision order.
+	// change encodes the effect of c. It is called for the changes in the order of their revisions.
 	change(c *change)
 	// grow reserves space for changes of the given size.
 	grow(bytes int)

@@ -205,9 +205,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only after their effects are readable. Removing an entry also answers the
-	// requests that were evaluated after it and changed nothing, and their answers may reflect its effects. A client's
-	// next read must then see those effects too.
+	// Remove the entries from a.flight only after their effects are readable. A request that changed nothing is
+	// answered as soon as the entries before it have left a.flight. Its answer may show the effects of those entries,
+	// so the client's next read must see them too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -239,8 +239,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether an entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). It is always
-// true for the last piece of a split entry.
+// isLong reports whether an entry must start a new batch because of its size (see [mvcc.Store.IsLong]). The last piece
+// of a split entry always counts as long.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

@@ -210,10 +210,11 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 
 // isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter.
 //
-// If so, this replica votes for that member without comparing logs. The member needs this vote as long as it does not
-// know that the removal is committed. Without the vote the group would never have a leader again, because a removed
-// replica does not campaign (testdata/last-voter.txt). The vote is safe, because the member has all of this replica's
-// committed entries on disk.
+// If so, this replica votes for that member without comparing logs. This is safe, because the member has all of this
+// replica's committed entries on disk.
+//
+// The member needs the vote until it learns that the removal is committed. A removed replica never campaigns, so
+// without the vote the group would stay leaderless forever (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {

@@ -154,7 +154,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 	l.mu.Lock()
 	applied := store.Applied().Index
 	lower, upper := applied+1, l.last+1
-	// Check that the log reaches the applied index, so that the entries that MakeSole appends come after that index.
+	// MakeSole must append its entries after the applied index, so check that the log reaches that index.
 	err = l.checkAppliedLocked(applied)
 	l.mu.Unlock()
 	if err != nil {

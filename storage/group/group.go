@@ -52,11 +52,11 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. All groups share
-	// one send queue per member, and a full queue drops messages (storage/peer).
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. The limit is
+	// needed because all groups share one send queue per member, and a full queue drops messages (storage/peer).
 	//
-	// NB: for an entry that was proposed as a placeholder (see placeholder.go), raft counts only the placeholder's
-	// size.
+	// NB: if a large entry is proposed as a short placeholder (see placeholder.go), only the placeholder counts toward
+	// the limit.
 	maxInflightBytes = 16 << 20
 )
 
@@ -92,7 +92,8 @@ type Transport interface {
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
-// Core confirms that this member is still the sequencer. *Group implements it.
+// Core is the part of the core group that other groups use to confirm that this member is still the sequencer. *Group
+// implements it.
 type Core interface {
 	// ConfirmLeadership calls answer once a quorum has confirmed that this member is still the sequencer. Only replies
 	// to messages sent after this call count toward the quorum.
@@ -188,11 +189,11 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length of the queue after dropAbandoned last scanned it. dropAbandoned scans again once the queue is
-	// twice that long, or after a tick, which resets kept to 0.
+	// kept is the length that the queue had after the last scan by dropAbandoned. The next scan is due when the queue
+	// has doubled in length. Each tick resets this field to 0, to force a scan.
 	kept int
-	// unconfirmed holds the requests that changed nothing, and wait for Core.ConfirmLeadership before they are
-	// answered. If the loop ends first, Group.failAll fails them.
+	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
+	// first, Group.failAll fails them.
 	unconfirmed map[*unconfirmed]struct{}
 	conf        *raftpb.ConfState
 	// incoming holds the received snapshots that raft has not accepted yet.
@@ -257,7 +258,7 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	// Raft assumes that its initial hard state is already on disk, so write it with the next entries.
+	// Raft never asks to write its initial hard state, which might not be on disk yet. Write it with the next entries.
 	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
@@ -450,7 +451,7 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		// Refuse the leadership transfer, because this member lags in other groups and would hand the leadership on at
+		// Refuse to become the leader. This member lags in other groups, so it would give up the leadership again at
 		// once.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
@@ -550,7 +551,7 @@ func (g *Group) handleOne(rd raft.Ready) {
 // apply applies committed entries, or passes them to the applier.
 func (g *Group) apply(m *raftpb.Message) {
 	if g.mayApplyInline() {
-		// Publish the commit index first, because applying may take long.
+		// Update the commit index in Group.Status first, because applying may take long.
 		g.publish()
 		if g.applier.applyNow(m) {
 			return
@@ -562,10 +563,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
 // worth its cost. The new index is then written later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// It is safe to delay writing the commit index (docs/protocol.md, 8). For elections to be safe, a restarted
-	// member's commit index must cover all configuration changes in its log except the latest. It does: a leader
-	// proposes a change only after the previous one has committed, so each change is written together with a commit
-	// index that covers the previous one.
+	// Delaying the write of the commit index does not endanger elections (docs/protocol.md, 8). A restarted member only
+	// needs a commit index that covers all configuration changes in its log except the latest. That index is always on
+	// disk: a leader proposes a change only after the previous one has committed, and the commit index is written
+	// together with the new change.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -585,7 +586,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		// g.written decrements the counter once the write has succeeded.
+		// If the write succeeds, its callback g.written decrements g.writing again.
 		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
@@ -750,8 +751,8 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 			return err
 		}
 	}
-	// Flush the state before creating the log. The log will not contain the entries that produced the initial state, so
-	// that state could not be rebuilt after a crash.
+	// Flush the state before creating the log. The log begins after the initial state, so it could not rebuild this
+	// state after a crash.
 	if err := flushState(); err != nil {
 		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}

@@ -32,13 +32,13 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// epoch is the epoch of the batch's local entries. A local entry is one that this member proposed and was still
-	// tracking in its [inflightQueue].
+	// epoch is the epoch of the batch's local entries. An entry is local if this member proposed it, and it was still
+	// in the [inflightQueue] when it was applied.
 	epoch uint64
-	// own is the number of local entries in the batch.
+	// own counts the entries in the batch that this member proposed and that were still in flight.
 	own int
-	// evaluated counts the batch's local entries (see the epoch field) that came from the group's evaluator. An entry
-	// that was split into pieces counts only in the batch that has its last piece.
+	// evaluated counts the entries in the batch that this member's evaluator produced and that were still in flight. A
+	// split entry counts once, in the batch that has its last piece.
 	evaluated int
 	// calls holds the callbacks of the batch's local entries. The loop runs them if the epoch is still current.
 	calls []appliedCall

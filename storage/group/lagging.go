@@ -38,8 +38,9 @@ func (g *Group) yieldsElection() bool {
 // maybeCampaignInstead starts an election if this replica has just rejected a candidate whose log is out of date. term
 // is the candidate's term.
 //
-// Such a candidate may be the sequencer's replica, which campaigns without a pre-vote when the group's leader is gone
-// (see RequestLeadership). If it loses, the group would otherwise have no leader for another election timeout.
+// Such a candidate may be the sequencer's replica, which skips the pre-vote when the group's leader is gone (see
+// RequestLeadership). If that candidate lost and no other replica campaigned, the group would have no leader for
+// another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -128,8 +128,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// The log starts after an entry of term stored.Begins.Term. Make sure that the hard state's term is not lower. Raft
-	// assumes that this term is already stored, so it would never ask to write it.
+	// The hard state's term must be at least the term of the entry just before the log's first. Raise it here, because
+	// raft assumes that this term is already stored, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -187,10 +187,10 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that the log's entries prove to be committed, or the given index if that is
-// higher. Older releases did not write the commit index together with the entries, so it has to be inferred.
+// knownCommitted returns the highest index that is known to be committed, which is at least the given index. It infers
+// the result from the log's entries, because older releases did not write the commit index together with the entries.
 //
-// REQUIRES: index is committed.
+// REQUIRES: the given index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.

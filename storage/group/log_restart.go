@@ -92,7 +92,8 @@ func (l *Log) beginRestart() {
 	l.restarting = true
 }
 
-// restartLocked updates the state in memory after a raftlog.Change with Restart has been written.
+// restartLocked resets the in-memory log so that it is empty and begins after the given index and term. Call it after
+// the same reset has been written to disk (raftlog.Change.Restart).
 func (l *Log) restartLocked(index, term uint64) {
 	l.truncated, l.last = index, index
 	l.terms = []termRun{{index, term}}
@@ -125,7 +126,7 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	index, term, conf := source()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A snapshot that ends before the log begins is useless.
+	// Do not offer a snapshot whose index is before the start of the log. The receiver could not catch up from it.
 	if index == 0 || index < l.truncated || conf == nil {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}

@@ -160,7 +160,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// Assume failure until Write returns: if the disk fails, Write exits the goroutine and never returns.
+	// Set the flag in advance, because Write may never return: if the disk fails, it terminates this goroutine.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

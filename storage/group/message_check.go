@@ -37,7 +37,8 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		// Only a follower that calls ReadIndex causes these messages, and this package calls it only on the leader.
+		// Members never exchange these messages. Raft sends them only when a follower calls ReadIndex, and this package
+		// calls ReadIndex only on the leader.
 		return errLocalMessage
 	}
 	return nil

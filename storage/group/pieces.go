@@ -51,8 +51,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed limits how many keys a request deletes one by one. More keys are deleted in bulk (see
-// [evaluate.Limits.Listed]). Deleting maxListed keys one by one takes some tens of milliseconds.
+// maxListed limits how many keys a request deletes one by one, which takes some tens of milliseconds at the limit. A
+// request with more keys deletes them in bulk (see [evaluate.Limits.Listed]).
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.

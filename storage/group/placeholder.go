@@ -11,8 +11,7 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size of an entry that is proposed as a placeholder. The entry's data stays in
-	// Group.lent.
+	// worthLending is the size from which an entry is proposed as a placeholder, while its data waits in Group.lent.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. No real entry begins with this byte. The rest of the placeholder
 	// is an index into Group.lent, which holds the entry's real data.
@@ -24,8 +23,8 @@ const (
 func (g *Group) proposeToRaft(data []byte) error {
 	// Propose the real data instead of a placeholder in these cases:
 	//   - The entry is small.
-	//   - The data behind this Ready's placeholders would exceed maxMessageBytes. Raft sees only the short
-	//     placeholders, so it could put them all in one message, which the real data would make too large.
+	//   - The data in g.lent would exceed maxMessageBytes. Raft sees only the short placeholders, and could put them
+	//     all in one message. That message would be too large once the real data replaces them.
 	//   - This replica is not the leader. It would forward the placeholder to the leader, without the data.
 	if len(data) < g.lendFrom || len(g.lent) > 0 && g.lentSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {

@@ -30,7 +30,7 @@ type seqState struct {
 	drain bool
 	// lead and term are raft's leader and term at the time when the entries in flight were last proposed.
 	lead, term uint64
-	// quiet counts the ticks during which none of the entries in flight has been applied.
+	// quiet counts the ticks that have passed without any entry in flight being applied.
 	quiet int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
@@ -152,9 +152,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the entry was appended by a leader of a later term than appliedTerm. Until a new leader
-			// commits an entry of its own term, its commit index can be out of date. So the members may have stored a
-			// commit index that is too low.
+			// Try again if a new leader appended the entry. A new leader's commit index can be out of date until it
+			// commits an entry of its own term, so the members may have stored an index that is too low. Only the
+			// leader of appliedTerm is known to have committed such an entry.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -291,7 +291,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the size from which evaluateEntry stops preallocating the buffer for an entry with a single request.
+// largeRequest is the minimum size of a large request. If an entry holds a single large request, evaluateEntry does not
+// preallocate the entry's whole buffer.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -304,7 +305,7 @@ func (g *Group) evaluateEntry() {
 	}
 	room := size + 64*n + 64
 	if n == 1 && size >= largeRequest {
-		// Start small, and let append grow the buffer. A large preallocated buffer would be zeroed needlessly.
+		// Start small, and let append grow the buffer. Preallocating a large buffer would waste time on zeroing it.
 		room = largeRequest / 64
 	}
 	data := appendHeader(g.compressor.buffer(room), g.seq.epoch, number)
@@ -363,8 +364,9 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err asks the caller to retry the request, either as a multi-group request or after
-// counting the keys to delete. Such an error can be returned at once, without waiting for the entries in flight.
+// isRedirect reports whether err asks the caller to submit the request again in another form: as a multi-group request,
+// or with the number of keys that it deletes. Such an error can be returned at once, without waiting for the entries in
+// flight.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

@@ -10,7 +10,8 @@ import (
 
 // Rows holds the rows of a received snapshot until they replace the group's state.
 type Rows interface {
-	// Floor returns the revision below which the rows may lack versions because of a compaction.
+	// Floor returns the lowest revision at which the rows can be read. Older versions may be missing because of a
+	// compaction.
 	Floor() int64
 	// Commit durably replaces the group's state with the rows.
 	Commit() error
@@ -161,7 +162,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // This message will be written once its snapshot is restored.
+			return // The append in next is written once its snapshot is restored.
 		}
 		g.log(next)
 	}

@@ -6,8 +6,9 @@ import "go.etcd.io/raft/v3/raftpb"
 // lose its leadership. It changes nothing that evaluation depends on. The evaluator and Group.cut call it. It must not
 // be called from within handleReady.
 //
-// NB: if a write to the log fails, the loop's goroutine exits inside yieldToRaft, and Group.failAll fails the
-// unanswered requests. So the caller must leave each such request in exactly one of the places that failAll searches.
+// NB: yieldToRaft does not return if a write to the log fails. The loop then ends, and Group.failAll fails all
+// unanswered requests. So before each call, every unanswered request must be stored exactly once where failAll finds
+// it, such as in g.queue or g.cutting.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {

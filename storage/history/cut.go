@@ -31,7 +31,7 @@ type cut struct {
 	slot slot
 	// class selects the versions to delete. It is -1 for all classes.
 	class int
-	// keep is the approximate size on disk, in bytes, of the slot's selected versions after the cut.
+	// keep is roughly how many bytes on disk the cut leaves in this slot, for the selected class.
 	keep int64
 }
 
@@ -51,8 +51,8 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions in c.slot, a ten-minute period of the history. It reports whether it deleted them. It
-// can return false without an error, for example if there is too little disk space to rewrite the remaining versions.
+// cut deletes the oldest versions in c.slot, a ten-minute period of the history. If it deletes nothing, it can return
+// false without an error, for example if the disk is too full to rewrite the remaining versions.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -200,8 +200,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Do not call findReplacing inside a.do. It reads the member's state, so it must finish before forEachRow
-		// returns. A function passed to a.do may keep running after a.do has failed.
+		// Call findReplacing outside a.do. If the database fails, a.do can return while its callback is still running.
+		// But findReplacing reads the member's state, and must not run after forEachRow has returned.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -220,8 +220,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 	return nil
 }
 
-// rows reads a batch of rows. It also returns the key at which to continue, or nil if no rows remain. The
-// replacedBy field is set only in rows that are tombstones.
+// rows reads a batch of rows from the key range [lower, upper). It also returns the key at which the next batch starts,
+// or nil if no rows remain. It sets replacedBy only for tombstones.
 func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -297,7 +297,7 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Clocks can go back, so an earlier revision may have a later time.
+		// Start the search somewhat before last.Time. Clocks can go back, so an earlier revision may have a later time.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -321,12 +321,12 @@ func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of bytes by revision. Each version is counted at the revision that replaced it. When the
-// histogram has more than maxBuckets buckets, the bucket width doubles.
+// sizes is a histogram of the bytes of versions, by the revision at which each version was replaced. When the histogram
+// has more than maxBuckets buckets, the bucket width doubles.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions. It includes versions that the histogram omits because the revision that
-	// replaced them is unknown.
+	// total is the size of all versions. It includes the versions that are in no bucket, because it is unknown at which
+	// revision they were replaced.
 	total int64
 	// maxRev is the greatest revision that has been added to the histogram.
 	maxRev int64
@@ -338,7 +338,7 @@ const maxBuckets = 1 << 14
 func (s *sizes) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
-		return // It is unknown which revision replaced this version.
+		return // The version belongs in no bucket, because it is unknown when it was replaced.
 	}
 	s.maxRev = max(s.maxRev, rev)
 	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {

@@ -82,10 +82,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has recorded no revision times, so store the versions in the current slot. This happens if the
-			// group has had no write since the cluster began to record times, for example after a restore. The current
-			// slot may be too late for these versions. That is harmless, because ReadSince reads all slots from the
-			// requested time onward.
+			// The group has had no write since the cluster began to record revision times, as can happen after a
+			// restore. The versions' times are unknown, so store them in the current slot. They may belong in an
+			// earlier slot, but ReadSince still finds them, because it reads all slots from the requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
 			break
 		}
@@ -136,8 +135,8 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		// Give a.add copies of the keeper's fields, because it may still be running after a.do has returned a fatal
-		// error.
+		// Pass copies of the keeper's fields to a.add. If the database fails, a.do can return while a.add is still
+		// running.
 		g, r := k.group, k.run.run
 		k.err = a.do(func() error { return a.add(g, i, &r) })
 	}

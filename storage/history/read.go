@@ -27,9 +27,8 @@ func (a *Store) NotKept(span mvcc.Span) (names []string) {
 	return names
 }
 
-// Since returns how far back the history of span reaches, given the age and size limits. If the limits have
-// not caused any deletion yet, it returns the zero time. ok is false if history is turned off for a part of
-// span.
+// Since returns how far back the history of span reaches, given the age and size limits. It returns the zero time if no
+// version has been deleted because of these limits yet. ok is false if the history is turned off for a part of span.
 func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := a.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {

@@ -24,9 +24,8 @@ type runWriter struct {
 	a *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class, piece and resource describe the key of the version that was added last: its [class], the index of its key
-	// range in classes.pieces, and its Kubernetes resource. [classes.classOf] tries that key range first for the next
-	// key.
+	// class, piece and resource describe the key of the last version added: its [class], the index of its key range in
+	// classes.pieces, and its Kubernetes resource.
 	class, piece int
 	resource     []byte
 	// resourceUsage points to the usage counters for the resource of the last version added.

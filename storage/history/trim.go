@@ -222,7 +222,7 @@ func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Delete each run of adjacent expired key ranges (see [piece]) as one span.
+		// Adjacent key ranges (see [piece]) may all have expired in this slot. Delete them together, as one span.
 		for from := 0; from < len(a.classes.pieces); from++ {
 			to := from
 			for to < len(a.classes.pieces) && s < firstKept[a.classes.pieces[to].class] {
@@ -298,8 +298,8 @@ func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool,
 	return nil
 }
 
-// forgetUsage deletes the [Usage] rows of time slot s up to revision rev. It skips the resources whose [class] is not
-// accepted by match.
+// forgetUsage deletes the [Usage] rows of time slot s up to revision rev. It deletes a resource's rows only if match
+// returns true for the resource's [class].
 func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

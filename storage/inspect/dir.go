@@ -52,7 +52,7 @@ type Dir struct {
 	logsErr error
 	state   *engine.DB
 	guarded *engine.Guard
-	// history is nil if there is none, or if historyErr is set.
+	// history is nil if the directory has no history, or if historyErr is set.
 	history    *history.Store
 	historyErr error
 	// historyBytes is Config.HistoryBytes.
@@ -226,8 +226,8 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 // Incomplete returns the names of the groups that have not applied their part of a multi-group change, although another
 // group has applied its own part. The missing part might not be in the group's log either.
 //
-// NB: Incomplete can miss a group that lacks its part of an older change, because the core group stores only the latest
-// multi-group change.
+// NB: the core group stores only the latest multi-group change, so Incomplete might not detect a missing part of an
+// earlier one.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()
@@ -244,7 +244,8 @@ func (d *Dir) Incomplete() (names []string, err error) {
 			case completed < decided && slices.Contains(parts, g.ID):
 				names = append(names, g.Name)
 			case completed > decided && !slices.Contains(names, groups[0].Name):
-				// Group g has applied a change whose decision the core group has not applied, so core is incomplete.
+				// Group g has applied its part of a multi-group change, but the core group has not applied the decision
+				// for that change. So report the core group.
 				names = append(names, groups[0].Name)
 			}
 		}

@@ -78,7 +78,7 @@ func (d *Dir) checkLogs() error {
 	return d.logs.check()
 }
 
-// VerifyHistory is like Verify for the history of compacted versions. It returns found=false if the directory has no
+// VerifyHistory is like Verify, but checks the history of compacted versions. found is false if the directory has no
 // history.
 func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, found bool, err error) {
 	switch {

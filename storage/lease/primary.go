@@ -181,7 +181,7 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	for _, r := range batch {
 		l := le.leases[r.ID]
 		if l == nil || !l.checkpointing {
-			continue // The lease was revoked, or the batch predates Promote or Demote.
+			continue // The lease was revoked, or Promote or Demote has run since DueCheckpoints.
 		}
 		l.checkpointing = false
 		switch {

@@ -25,8 +25,8 @@ type amnesiaGuard struct {
 
 	// unconfirmed is set until enough peers confirm that this member is new. Raft messages are dropped while it is set.
 	unconfirmed atomic.Bool
-	// warnedOf holds the IDs of the peers that have been logged as assigning keys to groups differently. Each peer is
-	// logged only once.
+	// warnedOf holds the IDs of the peers whose assignment of keys to groups differs from this member's. It ensures
+	// that the warning about such a peer is logged only once.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
@@ -49,8 +49,8 @@ func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 // awaitUsedLog blocks until this member's raft log holds a term or an entry. Only an initial member of a multi-member
 // cluster has to wait (see [amnesiaGuard.looksNew]).
 //
-// Call it before publishing the member's client URLs. Peers take published URLs as proof that the member has had data.
-// If it then restarted with an empty log, they would conclude that it has lost that data.
+// Call it before publishing the member's client URLs, because peers take published URLs as proof that the member has
+// had data. A member that published them and then restarted with an empty log would seem to have lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -90,17 +90,17 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer confirms that this member is new. If the peer knows of any member that has served clients, the peer
-		// still has its data, and its confirmation is enough. Otherwise the peer may have lost its data too, so wait
-		// until this member and the confirming peers form a quorum.
+		// The peer confirms that this member is new, but the peer may have lost its data too. If it knows of a member
+		// that has served clients, it still has its data, and its confirmation is enough. Otherwise wait until this
+		// member and the confirming peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
-		return errors.New("this member's raft log is empty, and too few peers have confirmed that it is new and has not lost its data")
+		return errors.New("this member's raft log is empty, so it may have lost its data; too few peers have confirmed that it is a new member")
 	case g.unconfirmed.Load():
-		// The peer knows that this member has served clients, so this member has lost its data. This case is skipped if
-		// another peer has confirmed this member meanwhile.
+		// The peer knows that this member has served clients, so this member has lost its data. The flag is checked
+		// again because another peer may have cleared it during the call.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

@@ -12,7 +12,7 @@ const (
 	// auditName is the name of the audit log's directory. It is inside the history's directory, so the two are
 	// deleted together.
 	auditName = "audit"
-	// auditCatchUp is the longest downtime after which a member can still fetch the audit events that it missed.
+	// auditCatchUp is how long a member can be down and still fetch the audit events that it has missed.
 	auditCatchUp = time.Hour
 	// The audit log may use 1/auditShare of the history's size limit.
 	auditShare = 4

@@ -62,7 +62,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // Being removed is not a database failure, so wait for a normal close.
+		failed = nil // The member was removed from the cluster. Its databases still work, so wait for a normal close.
 	}
 	select {
 	case <-closed.done:

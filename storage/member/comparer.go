@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-var errOtherCompaction = errors.New("the member has compacted to a different revision")
+var errOtherCompaction = errors.New("the other member has a different compacted revision than this member")
 
 // comparer compares the checksums of the members, to find corruption.
 type comparer struct {
@@ -147,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// The other members may take twice as long to hash as this member did, plus the request timeout. They started at
-	// the same time as this member, so the timer covers only the part of that limit that is left.
+	// Give the other members twice as long to hash as this member needed, plus the request timeout. They started
+	// together with this member, so subtract the elapsed time when setting the timer.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -17,8 +17,8 @@ import (
 // the keys that are live at a chosen revision. This works because a compaction at or below that revision does
 // not affect those keys.
 
-// liveHashRequest is a payload of methodHash. It asks for the checksum of the live keys. A member that runs an
-// older release answers with an error. The JSON encoding is part of the protocol between members.
+// liveHashRequest is sent with methodHash to ask for the checksum of the live keys. A member that runs an older release
+// answers with an error. The JSON encoding is part of the protocol between members.
 type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }
@@ -30,7 +30,7 @@ type recheck struct {
 	otherCompaction []uint64
 	// compactedPast lists the members that have compacted past the compared revision.
 	compactedPast []uint64
-	// limit is how long to wait for another checksum from the listed members.
+	// limit is how long compareLive waits for the checksums of these members' live keys.
 	limit time.Duration
 }
 

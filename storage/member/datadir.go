@@ -215,7 +215,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("cannot initialize data directory %s: %w", d.dir, err)
 	}
 	if want.Joined {
-		want.Voters = nil // Match decodeVersion, which returns nil for an empty list.
+		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// A member of a new cluster starts at the format level [group.LogFileFormats]. A member that joins an existing
@@ -242,7 +242,7 @@ func (d *DataDir) blockEtcd() {
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		// An empty directory may be in the file's place. Remove fails if that directory is not empty.
+		// An empty directory may have the file's name, so remove it. Remove fails if the directory is not empty.
 		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -339,11 +339,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows
-		// reports whether the Pebble database still exists. If it does, raft/ is not required.
+		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. As long as
+		// that database exists (hasRows), raft/ is not required.
 		//
-		// An empty log/ is usually just a mount point, and not a database. The exception is a joining member before its
-		// first start: it has an empty log/ and an empty state/.
+		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, because a
+		// joining member has two empty directories before its first start.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -497,8 +497,9 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for the parent directories that it has not modified. It syncs those only in case an
-// earlier process modified them and was killed before syncing. That is unlikely for a directory that cannot be synced.
+// makeDir ignores such an error for a parent directory that it has not modified. It syncs such a parent only in case an
+// earlier process modified it and was killed before the sync. If this process cannot sync the directory, the earlier
+// process presumably could not modify it.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
