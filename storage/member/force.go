@@ -41,8 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Another group is ahead of the core group. Refuse before any log is changed, so that the member can still rejoin
-	// its old cluster.
+	// Another group has received a multi-group change whose decision is missing from core's log. Refuse before any log
+	// is changed, so that the member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -51,9 +51,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
 			"is compacted; this member might hold only part of that transaction")
 	}
-	// The next sequencer epoch is core's next raft term, and it must exceed every earlier epoch. But core's term may be
-	// too low: this member may have missed an election in core, and still received the new epoch's entries in another
-	// group.
+	// Core's next raft term becomes the next sequencer epoch, which must exceed every earlier epoch. Core's term may
+	// have to be raised for that: this member may have missed an election in core, yet received entries of the
+	// resulting epoch in another group.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {

@@ -65,8 +65,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the level in the data directory. The directory usually has this level already. It can have an older one if
-	// this member joined through a lagging member.
+	// Record the level in the data directory. This is usually a no-op. But if this member learned the level from a
+	// lagging member when it joined, the directory may record an older one.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

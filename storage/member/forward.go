@@ -138,7 +138,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		wp.pending.add(done)
 		wp.releaseAnswers() // Complete the writes that this member has already applied.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // The member is stopping, and its call of failAnswers may have run before the add above.
+			wp.failAnswers() // The shutdown may have called failAnswers before these answers were added.
 		}
 	}
 }
@@ -163,7 +163,7 @@ func (wp *writePath) failAnswers() {
 
 // pendingAnswers holds the writes that the sequencer has answered but this member has not applied yet.
 type pendingAnswers struct {
-	mu   sync.Mutex   // guards the fields below; no lock is taken after it
+	mu   sync.Mutex   // guards the fields below; no other lock is taken while it is held
 	list []*forwarded // sorted by revision
 	// abandoned is an upper bound on the number of abandoned writes in list.
 	abandoned int

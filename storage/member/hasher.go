@@ -115,7 +115,7 @@ func (hs *hasher) hashAt(
 		return HashResult{}, err
 	}
 	if compacted == 0 {
-		compacted = -1 // as etcd reports it before the first compaction
+		compacted = -1 // etcd reports -1 before the first compaction.
 	}
 	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
 }

@@ -114,8 +114,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision whose timestamp is after at.Time. All groups share one sequence of revisions,
-		// so the revision that was current at that time must be lower.
+		// Find the group's first revision whose timestamp is after at.Time. The wanted revision is below that one,
+		// because all groups share one sequence of revisions.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -137,11 +137,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks the result as incomplete, by raising h.Since, if the requested start time t is before this
+// noteUnknownTime raises h.Since, to mark the result as incomplete, if the requested start time t is before this
 // member's oldest timestamp.
 //
-// For such a time, revisionAt picks the revision just before the oldest timestamp. That revision may have been written
-// long after t, so the versions in between would be missing from the result.
+// revisionAt cannot resolve such a time exactly. It picks the last revision before the oldest timestamp, which may have
+// been written long after t. The result then lacks the versions between t and that revision.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -153,9 +153,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's oldest timestamp is later than t. Versions before that timestamp may be missing in two cases:
-		//   - The read starts at a revision that has no timestamp, just before the first one that has.
-		//   - The timestamp is older than timesHorizon, so earlier timestamps may have been deleted.
+		// This group's oldest timestamp, m, is later than t. The result may lack versions before m in two cases:
+		//   - Timestamps were first recorded at m, so the read had to start at the revision just before m.
+		//   - m is older than timesHorizon, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -212,10 +212,10 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision from which this member has every change of group g, either in the MVCC store or in
-// the history store a. The history store may be nil.
+// the history store. The history store, a, may be nil.
 //
-// The result at is the time of that revision, or zero if it is unknown. afterGap reports whether the history store also
-// holds older versions, from before a gap.
+// It also returns the time of that revision, or zero if the time is unknown. afterGap reports whether the history store
+// also holds older versions, from before a gap.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -250,10 +250,10 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span for which the history is turned off, and whose versions may therefore be
-// missing from a read. The read starts at revision from.
+// notKept returns the resources in span whose history is turned off. A read that starts at the given revision may miss
+// versions of these resources.
 //
-// It returns nil if the history store a is nil, or if the read starts at or after the compacted revision.
+// It returns nil if there is no history store, or if the read starts at or after the compacted revision.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil

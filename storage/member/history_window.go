@@ -47,9 +47,9 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// The has method reports whether a version belongs in the window. If key is past the end of the window, it returns
-// [history.ErrNextSlot]. That error tells the history store to skip the rest of the current time slot, whose keys are
-// sorted.
+// has reports whether a version belongs in the window. If key is past the end of the window, it returns
+// [history.ErrNextSlot]. The history store reads each time slot in key order, and skips the rest of the slot when it
+// gets that error.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -133,8 +133,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// End the window before the key's first version. It is not known yet which version was current at
-				// revision w.head.From, because w.add may still receive one that is newer than v.
+				// Leave all versions of this key to the next window. This window cannot tell yet which of them was
+				// current at revision w.head.From: it may be v, or a newer version that has not been added yet.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -81,8 +81,8 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout bounds one round of requests to the members of a cluster. The actual limit is the greater of joinTimeout
-// and twice the dial timeout, which grows with the election timeout.
+// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. If twice the dial timeout
+// is longer, askFirst uses that instead. The dial timeout grows with the election timeout.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
@@ -201,9 +201,9 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls at once for their member lists. It returns the first answer that lists the caller, whose peer
-// URLs are selfURLs. If no answer lists the caller, it returns the last one. If selfURLs is empty, it returns the first
-// answer.
+// askFirst asks all urls concurrently for their member lists. It returns the first answer that includes this member,
+// which is identified by its peer URLs, selfURLs. If no answer includes it, askFirst returns the last answer. If
+// selfURLs is empty, any answer will do.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()

@@ -24,8 +24,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause caps the backoff after a snapshot that took a long time to fail. The leader waits at least as long
-	// as the failed attempt took, or maxCostlyPause if that is shorter.
+	// maxCostlyPause caps an additional backoff for slow failures. After a failed snapshot, the leader waits at least
+	// min(duration of the attempt, maxCostlyPause).
 	maxCostlyPause = time.Minute
 )
 
@@ -83,11 +83,10 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of an attempt to send a snapshot to l. It returns the number of consecutive failures,
-// counting this attempt if it failed. After a success, it returns the number of failures that preceded the success.
+// end records the outcome of an attempt to send a snapshot to l.
 //
-// The result news reports whether the outcome differs from the previous attempt's: a success after a failure, or a new
-// error.
+// It returns the number of consecutive failures. If this attempt succeeded, that is the number of failures just before
+// it. It also reports whether the outcome is new: a success after a failure, or an error that differs from the last.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -103,7 +102,7 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	return l.failures, news
 }
 
-// isKept reports whether the leader still retains log entries for l's snapshot, and is still sending that snapshot.
+// isKept reports whether l's snapshot is still being sent, and the leader still keeps the log entries that follow it.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

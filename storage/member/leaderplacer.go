@@ -86,7 +86,8 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isUnreachable(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		// The group has a leader. Cancel the backoff after a campaign, which is stored as a negative tick count.
+		// The group has a leader, so end any backoff from an earlier campaign. A negative tick count represents that
+		// backoff.
 		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0)
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
 		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
@@ -201,8 +202,8 @@ func (g *leaderPlacer) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// Give the other members a moment to notice that the leader is lost. Then wait another rank ticks, so that the
-	// members campaign one after another. rank is the number of connected voters with a lower ID than this member.
+	// First give the other members a moment to notice that the leader is lost. Then wait one more tick for each
+	// connected voter with a lower ID (their number is rank), so that the members campaign one after another.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	term := g.backend.core.Status().Term
@@ -237,12 +238,11 @@ func (g *leaderPlacer) abandonDeposed() {
 		g.leader[0], g.electedAt = leader, now
 	}
 	for _, id := range g.backend.core.Replicas().Voters {
-		// Abort the calls to a member only if its messages were already overdue, by more than half an election timeout,
-		// when the new leader was elected. Silence after the election is normal, because followers send each other no
-		// raft messages.
+		// Abort the calls to a member only if it had been silent for more than half an election timeout when the new
+		// leader was elected. Silence that begins later is normal, because followers send each other no raft messages.
 		//
-		// A former sequencer that was responsive until the election can still report which writes had no effect, so
-		// keep waiting for its answers.
+		// If the former sequencer was responsive until the election, keep waiting for its answers. It can still report
+		// which writes had no effect.
 		wasOverdue := g.network.silentTicks(id)-int(now-g.electedAt) > g.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && g.network.isSilent(id) {
 			g.network.peers.Abandon(id, isForSequencer)

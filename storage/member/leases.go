@@ -18,7 +18,7 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	pauseMu sync.Mutex // guards pausing and l.released; taken before records and Lessor locks
+	pauseMu sync.Mutex // guards l.released and the pausing of expiry; lock it before the locks of records and Lessor
 	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
 	released bool
 

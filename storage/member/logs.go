@@ -107,7 +107,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	}
 	// Remove the copy after a failure, because the next start may need the disk space.
 	moved := false
-	defer func() { // This also runs if a failed write terminates the goroutine.
+	defer func() { // Deferred, because a failed write may terminate the goroutine.
 		if !moved {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}
@@ -125,8 +125,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// All logs are empty. Create a file anyway. If the directory were empty, the next start would open the old log
-		// database, which may be partly removed by then.
+		// All logs are empty, but create a file anyway. An empty directory would make the next start fall back to the
+		// old log database, which may be partly removed by then.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

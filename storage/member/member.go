@@ -37,7 +37,7 @@ type Member struct {
 	clocks     *clocks
 	tokenKeys  *tokenKeys
 
-	// The parts that handle old versions and backups.
+	// The following parts handle old versions and backups.
 	compactions *compactions
 	scrubber    *scrubber
 	tombstones  *tombstoneWriter

@@ -98,7 +98,8 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation updates the failure counters, given the outcome of confirming a linearizable read.
+// confirmation counts a failed or timed-out attempt to get the revision for a linearizable read. err is the attempt's
+// outcome.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// MirrorTable is the name of a table of records. The table identifies the source cluster of a migration. While
-// it has a row with the key MirrorOn, only evaluate.Mirror may change keys, and no lease expires.
+// MirrorTable is the table of records that identifies the source cluster of a migration. While it has a row with the
+// key MirrorOn, only evaluate.Mirror may change keys, and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
@@ -14,9 +14,9 @@ const (
 
 // loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
 //
-// It runs before a write to the table is acknowledged. So a request that is sent after the acknowledgement is evaluated
-// with the new value of m.mirroring. Earlier requests may still be in flight, but an [evaluate.Mirror] request waits
-// until they have finished.
+// It runs before a write to the table is acknowledged, so every request sent after that acknowledgement sees the new
+// value of m.mirroring. Requests that saw the old value may still be in flight. An [evaluate.Mirror] request waits for
+// them to finish.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -27,9 +27,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the highest compacted revision that a migration has found in its source cluster, or 0. The
-// migration could not copy the versions that the source had compacted, so versions below that revision may be missing
-// here.
+// mirrorBase returns the highest revision at which the source cluster of a migration was found to be compacted, or 0.
+// Versions below that revision may be missing here, because the migration could not copy them.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

@@ -74,7 +74,7 @@ func (nw *network) noteLost(id uint64) {
 	delete(nw.connectedAt, id)
 }
 
-// IsConnected reports whether this member is connected to another.
+// IsConnected reports whether this member is connected to the member with the given ID.
 func (m *Member) IsConnected(id uint64) bool { return m.network.isConnected(id) }
 
 func (nw *network) isConnected(id uint64) bool {

@@ -126,8 +126,8 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// A joining member has no state until it receives the core group's snapshot. [observer.Restored] then marks the
-	// directory as started.
+	// Create the STARTED file only if core has a state. A joining member has none until it receives core's snapshot;
+	// [observer.Restored] creates the file then.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err
@@ -168,7 +168,7 @@ func (m *Member) openLine() error {
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
 		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
-		Evaluate: m.workers.Go, // An evaluation reads the state, so Close must wait for it.
+		Evaluate: m.workers.Go, // Evaluations read the state, so run them as workers, which Close waits for.
 	})
 	return nil
 }
@@ -215,8 +215,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Stop the groups when the member stops. The groups are already running, so this goroutine is needed even if
-	// the member has already failed. Do not use m.run here: after a failure, it starts no goroutine.
+	// Stop the groups when the member stops. The groups are already running, so this goroutine must start even if the
+	// member has already failed. That rules out m.run, which starts nothing after a failure.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

@@ -24,7 +24,7 @@ func MakePrivate(dir string) error {
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
 		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
-		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // name may be a link to another disk.
+		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // The entry may be a symbolic link to another disk.
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
 				if filepath.Base(path) == lostAndFound {

@@ -7,9 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4). A
-// promise says that a member has every change up to a certain revision once each group has applied a certain log index.
-// A member also compares these indexes with its own to find out how far it lags.
+// The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4).
+//
+// A promise holds a revision, and a log index for each group. Once a member has applied those indexes, it has every
+// change up to that revision. A member also compares the indexes with its own to find out how far it lags.
 type promises struct {
 	*env
 	backend *backend

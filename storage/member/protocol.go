@@ -87,7 +87,7 @@ func fromRemote(err error) error {
 	case errors.As(err, &remote):
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
-			return group.ErrLeaderChanged // The callee has stopped. ErrStopped would mean that this member has.
+			return group.ErrLeaderChanged // Do not return ErrStopped: it would suggest that this member has stopped.
 		case e != nil:
 			return asSequencer(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
 		}

@@ -21,7 +21,7 @@ import (
 const snapshotChunk = 512 << 10
 
 var errCorruptSource = errors.New("member: a CORRUPT alarm names this member, so it does not copy its data to others; " +
-	"move the leadership to a healthy member (etcdctl move-leader), or restore a backup if none is up to date")
+	"move the leadership to a healthy member (etcdctl move-leader), or, if no such member is up to date, restore a backup")
 
 // SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
 // failure, raft requests another snapshot.
@@ -30,7 +30,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // Pin the log before SendSnapshot returns, to prevent its truncation.
+	l := r.laggards.begin(msg) // Keep the later log entries from being truncated, before SendSnapshot returns.
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)
@@ -145,8 +145,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns a low estimate of a snapshot's size, encoded for the snapshot's Data field. Raft ignores
-// that field. The receiver uses it to check its free disk space.
+// encodedSnapshotSize returns a low estimate of a snapshot's size, which the receiver compares with its free disk
+// space. The estimate is encoded for the snapshot's Data field, which raft ignores.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {

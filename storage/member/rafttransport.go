@@ -40,13 +40,13 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: it confirms the epoch for reads.
+		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: linearizable reads wait for it.
 	case raftpb.MsgApp:
 		// An empty append carries only the commit index. It is urgent if another member is the sequencer, because the
 		// sequencer needs the commit index to answer requests.
 		//
-		// If this member is the sequencer, a delay costs nothing. The receiver cannot advance until this member sends
-		// its next entry or [revline.Promise].
+		// If this member is the sequencer, the append can wait. The receiver cannot advance its revision anyway until
+		// it gets this member's next entry or [revline.Promise].
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it can wait.

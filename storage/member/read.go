@@ -91,8 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// Fail if the table that authorized the request, such as the auth table, has changed since the caller's check.
-	// Compare the table versions just before w.Begin is called. If it is never called, compare them after the read.
+	// The caller has checked the request against a table, such as the auth table. Fail if that table has changed since.
+	// Test this just before calling w.Begin, or after the read if w.Begin is never called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -140,7 +140,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // Wait for the core group too: its log holds the compaction.
+			groups = groups.With(mvcc.CoreGroup) // This member lacks a compaction, which is in core's log.
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {

@@ -14,7 +14,7 @@ import (
 // pointQueue batches the linearizable reads that must ask the sequencer which state to read (a [revline.Point]). Reads
 // that arrive during one call to the sequencer share the next call.
 type pointQueue struct {
-	mu      sync.Mutex // guards the fields below; no lock is taken after it
+	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	waiting []*pointWait
 	asking  bool
 }
@@ -150,7 +150,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 // linearizable read of the given groups.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
-	// The point's compacted revision must cover every compaction that was acknowledged before the call.
+	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.
 	compacted := sl.backend.space.Compacted()
 	sl.local.ReadPoint(groups, func(p revline.Point, err error) {
 		p.Compacted = compacted

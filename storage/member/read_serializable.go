@@ -27,9 +27,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Avoid reading below the revision that this member may already have reported to clients. That revision might not
-	// be closed yet, because some group lags. A former sequencer can still read at it without waiting, if the requested
-	// groups have applied every change up to it.
+	// Prefer the highest revision that this member may have reported to clients, so that they do not see it decrease. A
+	// former sequencer can often read at that revision without waiting, because it has applied every write that it
+	// acknowledged. Only the requested groups must have applied every change up to that revision. Other groups may lag.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

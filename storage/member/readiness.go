@@ -92,8 +92,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. Each retry would ask the sequencer for a newer point to reach, so a lagging member might
-	// never catch up.
+	// Wait without a timeout. After a timeout, the caller would retry and get a newer point from the sequencer, so a
+	// lagging member might never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

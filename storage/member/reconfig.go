@@ -212,14 +212,14 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // commitExtraEntry proposes an empty entry in each group after a membership change, and waits until the entries are
 // applied. It gives up after an election timeout.
 //
-// The extra entry makes the commit of the change durable on a majority, because a member saves its commit index
-// whenever it appends an entry. If all members crash right after the change is acknowledged, any majority of the new
-// membership still knows that the change is committed, and can elect a leader.
+// A member saves its commit index whenever it appends an entry. So each member that has the extra entry still knows
+// after a crash that the change is committed. Even if all members crash right after the change is acknowledged, any
+// majority of the new membership can then elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// With at most two voters, the extra entry is unnecessary, because every majority includes all voters.
-	//
-	// Without a quorum, the entry cannot commit. This happens, for example, if an added member has not started yet. The
-	// sequencer is then about to lose its leadership, so acknowledge the change at once, as etcd does.
+	// Skip the extra entry in two cases:
+	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
+	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit,
+	//     and the sequencer must acknowledge the change before it loses its leadership, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -269,9 +269,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
 		// The sequencer must not remove itself, so hand its role to another member first.
 		//
-		// A removed member must keep running until the sequencer has applied the removal in every group, because the
-		// groups may need the member's vote until then. A sequencer that removed itself could stop too early. In a
-		// cluster of two, the remaining member might then never learn that the removal is committed.
+		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. If
+		// the sequencer removed itself, it could stop before the others learn that the removal is committed. In a
+		// cluster of two, the remaining member might then never learn it.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -279,7 +279,7 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 			return group.ErrNotSequencer // The caller retries at the new leader.
 		}
 		if len(rc.handover.candidates(ctx)) > 0 {
-			return ErrUnhealthy // The remaining members lag, and could not continue alone.
+			return ErrUnhealthy // The other voters lag too far behind to take over.
 		}
 	}
 	// Confirm that there is a quorum. Otherwise the change could stay in the log, and take effect long after the caller

@@ -61,7 +61,7 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	}
 	v := voters(members)
 	if !learner {
-		// As in etcd, a cluster of one may always grow to two.
+		// As in etcd, a cluster with one started voter may always add a second voter.
 		n, after := countStarted(v), len(v)+1
 		if (n != 1 || after != 2) && n < after/2+1 {
 			return ErrNotEnoughStarted

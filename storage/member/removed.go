@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// A removed member stops as soon as its connections are refused, and can no longer help any group to commit the
-	// removal. So first flush the state, which makes the removal durable in every group.
+	// Flush the state before refusing a removed member's connections, so that the removal is durable in every group.
+	// Once refused, that member stops, and can no longer help any group to commit the removal.
 	//
-	// Do not flush earlier, while a group still needs the removed member. That flush would erase the member's address
-	// from disk, and the group could not reach the member after a restart.
+	// Do not flush while a group still needs the removed member. The flush would erase the member's address from disk,
+	// and the group could not reach the member after a restart.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -90,7 +90,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// If ms.load is running, wait for it to return. It may have read a group's replicas before they changed.
+	// Wait for any running ms.load. It may have read outdated replicas, and so might not refuse a removed member. The
+	// caller must see that outcome, so that it calls ms.load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

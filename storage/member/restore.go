@@ -125,7 +125,8 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
 		return Restored{}, err
 	}
-	// Create VERSION last, as for a new member. The first start then bootstraps the logs over the restored state.
+	// Create the VERSION file last, as for a new member. At its first start, the member creates the raft logs for the
+	// restored state.
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Restored{}, fmt.Errorf("member: %w", err)
 	}
@@ -168,7 +169,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	// Refuse a broken symbolic link, because the cleanup must not remove it. Such a link is listed in its parent
 	// directory, but Stat fails on it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		if _, err := fsys.Stat(top); err != nil { // If Stat succeeds, another process has just created the path.
+		if _, err := fsys.Stat(top); err != nil { // Stat succeeds if another process has just created the path.
 			return nil, errBrokenLink(top)
 		}
 	}

@@ -73,7 +73,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 		if err := s.scrubTo(ctx, to); err != nil {
 			return err
 		}
-		s.progressed.notify() // Notify after each pass: with frequent compactions, this loop might never end.
+		s.progressed.notify() // Notify waiters now, because frequent compactions may keep this loop running.
 	}
 	return nil
 }

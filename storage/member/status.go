@@ -42,7 +42,8 @@ func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
 // IsCutOff reports whether the member has no contact with core's leader. Its state may then be stale.
 func (m *Member) IsCutOff() bool {
-	// A learner never starts an election, so it may remember a leader that is gone or has stepped down.
+	// Also check that the leader is reachable. A learner never starts an election, so it may remember a leader that is
+	// gone or has stepped down.
 	leader := m.Leader()
 	return leader == 0 || m.network.isUnreachable(leader)
 }

@@ -20,8 +20,8 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the tombstones that bulk deletes have deferred. Reads and writes do not wait for these tombstones; only
-// compactions, snapshots and backups do.
+// loop writes the tombstones that bulk deletes have deferred. Ordinary reads and writes do not wait for these
+// tombstones. Compactions, snapshots, backups and reads of a key's past versions do.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {

@@ -93,8 +93,8 @@ func (tr *truncator) truncate() error {
 
 // maxCatchUpBytes limits the disk space used to keep log entries for slightly lagging replicas.
 //
-// The limit counts the full size of the log files that these entries keep on disk. The groups share the log files, so
-// one old entry of a quiet group keeps all later writes of the other groups on disk too.
+// The limit applies to the whole log files that contain these entries. All groups share those files, so keeping one old
+// entry of a quiet group also keeps everything that the other groups have written since.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.

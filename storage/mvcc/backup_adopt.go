@@ -115,7 +115,7 @@ func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
 	}
-	// Ignore a compaction that was decided after the backup's revision.
+	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep it from taking effect.
 	s.DeferCompactions()
 	// Write any missing tombstones. The checkpoint may lack some if a raft snapshot was ingested while the checkpoint
 	// was taken.
@@ -132,7 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // A partly applied entry was never added to Written (long_entry.go).
+			applied.Written -= freed // Written includes only fully applied entries (see long_entry.go).
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -219,8 +219,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// The core method performs the part of step 2 of [Adopt] that applies only to the core group: it drops the old
-// cluster's members, and the records that ad.Keep rejects. It also stores the new closed and compacted revisions.
+// core drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]). Only the core
+// group stores these. It also stores the new closed and compacted revisions.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -264,8 +264,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Write the 'j' row, which records in the core group that group g may attach keys to this lease. Do so even if
-		// the lease exists: it may be a newer lease with the same ID, which has no such row.
+		// Write the 'j' row, which records in the core group that group g may attach keys to this lease. The row can be
+		// missing even if the lease exists, because the original lease may have been revoked and its ID reused.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

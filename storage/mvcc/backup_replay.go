@@ -165,7 +165,7 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 }
 
 // Finish completes the replay, and deletes stale lease attachments ('a' rows). If a key refers to a lease that is
-// missing from the store, Finish restores that lease from laterLeases, if it is listed there.
+// missing from the store but listed in laterLeases, Finish adds that lease to the store.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

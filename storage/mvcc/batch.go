@@ -203,7 +203,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		id, remaining := r.num(), r.num()
 		ttl, err := b.leaseTTL(id)
 		if errors.Is(err, engine.ErrNotFound) {
-			return nil // The lease was revoked earlier in the log.
+			return nil // Ignore the checkpoint: an earlier log entry has revoked the lease.
 		}
 		if err != nil {
 			return err
@@ -357,9 +357,9 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision records the latest decision, which is the log entry in which the core group commits a multi-group change.
-// The argument others holds the encoded effects for the groups other than core. [Store.Decision] returns the recorded
-// values.
+// SetDecision records the latest decision. A decision is the log entry in which the core group commits a multi-group
+// change. The second argument holds the change's encoded effects on the other groups. [Store.Decision] returns the
+// recorded values.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
@@ -470,9 +470,9 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// commitMu keeps WriteTombstones from running during the commit. If no BulkDelete is pending, WriteTombstones has
-	// nothing to write, so the lock is unnecessary. That cannot change during the commit, because only this goroutine
-	// adds BulkDeletes.
+	// commitMu keeps WriteTombstones from running during the commit. The lock is unnecessary if no BulkDelete is
+	// pending, because WriteTombstones then has nothing to write. No BulkDelete can become pending during the commit,
+	// because only this goroutine adds them.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

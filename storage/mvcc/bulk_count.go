@@ -94,7 +94,7 @@ func (s *Store) head() int64 {
 // selectAttached counts the keys of a lease by reading the lease's attachments ('a' rows). These rows reflect
 // only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	compacted := s.Compacted() // Read before opening the view, so the view covers this revision.
+	compacted := s.Compacted() // Read this first, so that the view has every change up to it.
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -188,7 +188,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 // changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read the head before listing the changes, so that the list covers n.At.
+	n.At = s.head() // Read the revision first, so that ChangedSince below finds every change up to it.
 	keys := map[string]struct{}{}
 	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
 	// because processing one change costs about as much as scanning sixteen keys.

@@ -189,9 +189,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: when d deletes a lease's keys, hold s.commitMu from this scan until d.at, the last key processed, is
-		// updated. A batch that detaches a key from the lease relies on d.at to decide whether it can delete the key's
-		// 'a' row (see bulkDeletes.needs).
+		// NB: when d deletes a lease's keys, s.commitMu must be held from this scan until d.at (the last key processed)
+		// is updated. The reason is that Batch.Commit reads d.at when it detaches a key from the lease, to decide
+		// whether d still needs the key's 'a' row (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -236,7 +236,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Visit skipped keys too, to delete their stale lease attachments.
+	keys.visitSpared = true // Also visit the keys that d does not delete, to remove their stale 'a' rows.
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {
@@ -328,11 +328,11 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether the key at seek was put with the given lease at or after minRev. If so, the 'a' row
 // that attaches the key to the lease may still be needed.
 func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions from the newest down to the first one that is fully applied.
+	// Check the key's versions, newest first, and stop after the first one that is fully applied.
 	//
-	// Checking only the newest version is not enough. A long raft entry is applied in several batches, so that version
-	// may belong to an unfinished entry. The entry may also contain a BulkDelete that is not in the pending list yet,
-	// and that needs the 'a' row of an older version (TestTombstonesAmidLongEntry).
+	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
+	// The rest of that entry may contain a BulkDelete that needs the 'a' row of an older version. Such a BulkDelete is
+	// not in the pending list yet (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -10,7 +10,7 @@ import "sync"
 // number of keys returned.
 
 const (
-	// countsSize is the maximum number of cached counts. An evicted count only costs another scan of the keys.
+	// countsSize is the maximum number of cached counts. Eviction is harmless: the keys are just counted again.
 	countsSize = 1024
 	// maxCountKeyBytes limits the combined length of a span's start and end keys. If they are longer, the span's
 	// count is not cached.
@@ -34,7 +34,7 @@ type Counts struct {
 func spanCountKey(span Span, rev int64) countKey {
 	k := countKey{rev: rev, start: string(span.Key), end: string(span.End)}
 	if span.End == nil {
-		k.end = "\x00" // Marks a nil End. A real End exceeds Key, so it is never "\x00".
+		k.end = "\x00" // Stands for a nil End. A real End sorts after Key, so it is never "\x00".
 	}
 	return k
 }

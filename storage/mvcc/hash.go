@@ -25,8 +25,10 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at maxCompacted,
-// which is the maximum of the compacted argument and each store's compacted revision.
+// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at the same revision,
+// and returns that revision as maxCompacted. This is the highest compacted revision of any store, or the argument named
+// compacted if that is higher.
+//
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
 	ctx context.Context, stores []*Store, rev, compacted int64,
@@ -55,7 +57,7 @@ func HashKV(
 	return h.sum, maxCompacted, err
 }
 
-// compactedIn returns the maximum of the compacted argument and each store's compacted revision.
+// compactedIn returns the highest compacted revision of any store, but at least the given revision.
 func compactedIn(stores []*Store, compacted int64) int64 {
 	for _, s := range stores {
 		compacted = max(compacted, s.Compacted())

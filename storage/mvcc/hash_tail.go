@@ -15,8 +15,8 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum also covers the versions up to From, and so is the complete hash. That is the case if no
-	// key exists at To. etcd's hash then includes old versions that the compaction deletes, so [NewHashTail] must hash
+	// isFullHash is set if sum is the complete hash, including the versions up to From. This happens if no key exists
+	// at To. In that case etcd's hash includes old versions that the compaction will delete, so [NewHashTail] must hash
 	// them in advance.
 	isFullHash bool
 }

@@ -83,8 +83,8 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn for each lease and each group that may have keys attached to it. [Effects.LeaseJoin] records these
-// pairs.
+// Joins calls fn for each (lease, group) pair that [Effects.LeaseJoin] has recorded. A pair means that the group may
+// attach keys to the lease.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {
