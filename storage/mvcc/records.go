@@ -52,7 +52,7 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	prefix := len(first) - 1
 	upper := engine.AppendPrefix(append(append(s.group.table(nil, tableRecord), table...), 1))
 	rows = map[string][]byte{}
-	// Read the version and the rows from one view.
+	// Read the table's version and its rows in one pass, so that they are consistent.
 	err = s.each(first, upper, func(key, row []byte) (err error) {
 		if name := key[prefix : len(key)-1]; len(name) > 0 {
 			rows[string(name)] = bytes.Clone(row)

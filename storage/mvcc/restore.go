@@ -158,14 +158,14 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes the lease attachments ('a' rows) of keys in group g that were later detached or deleted. It also
-// records, in the core group, each lease that still has keys in g.
+// attach deletes the stale lease attachments ('a' rows) of group g. For each lease that still has keys in g, it also
+// records that fact in the core group.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	var joined int64 // The lease that was last recorded in core. The leases arrive in sorted order.
+	var joined int64 // The ID of the last lease recorded in core. The IDs arrive sorted, so this suffices to skip repeats.
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil

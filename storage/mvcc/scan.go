@@ -266,9 +266,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The stored row holds the value, create revision, version and lease. It encodes numbers as varints, as protobuf
-	// does, so these four fields need no more bytes in a KeyValue than in the row. Add the key, the mod revision, and
-	// protobuf's tags and length prefixes.
+	// The size of the stored row covers the value, create revision, version and lease, because the row encodes numbers
+	// as varints, as protobuf does. Add the rest of a KeyValue: the key, the mod revision, and protobuf's tags and
+	// length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

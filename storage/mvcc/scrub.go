@@ -114,9 +114,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. After each step, the store holds the rows that a compaction at the
-// step's last revision would keep, including the tombstones at that revision (doc.go, invariant 4). So even if the
-// member restarts in the middle of a round, the store can be read at that revision and above.
+// scrubRound scrubs a range of revisions in steps. Each step ends at a revision, and leaves all rows that a compaction
+// at that revision would keep, including its tombstones (doc.go, invariant 4). If the member restarts in the middle of
+// a round, the store can therefore still be read from that revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -126,8 +126,8 @@ type scrubRound struct {
 	// keptUpTo is the argument for [Keeper.EndRound]. When the round ends, the keeper has received every version that a
 	// compaction at keptUpTo would delete.
 	keptUpTo int64
-	// changes holds the changes that remain to be scrubbed, in revision order. The list starts at the last
-	// revision of the previous round, because the tombstones of that revision have not been deleted yet.
+	// changes holds the changes that remain to be scrubbed, in revision order. It begins with the changes of the
+	// previous round's last revision, because that round left their tombstones in place.
 	changes []scrubChange
 	// tooLong is set if a revision has too many changes for a round. scrubLong handles that revision.
 	tooLong bool
@@ -182,9 +182,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
 var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
 
-// withinKeeperLimit calls fn, passing it the number of changes to examine, which is at most limit. fn returns
-// errTooMuch if the round would exceed [Keeper.MaxRoundBytes]. withinKeeperLimit then calls fn again with a lower
-// number.
+// withinKeeperLimit calls fn with the number of changes to examine, which is at most limit. If these changes would
+// exceed [Keeper.MaxRoundBytes], fn must return errTooMuch, and is then called again with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -302,8 +301,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// Mark a deletion only if it is the key's last change in this revision. If the revision changes the key again,
-		// the scrub removes the tombstone as the version that this next change replaced.
+		// Set c.tombstone only if the deletion is the key's last change in this revision. Otherwise the key's next
+		// change replaces the tombstone, and Scrub deletes it like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -313,8 +312,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				}
 			}
 		}
-		// The next row, if any, is the version that c replaced. There is no need to look further: earlier rounds
-		// left at most one old version of each key.
+		// The next row, if any, is the version that c replaced. Ignore the rows after it: each was replaced by an
+		// earlier change, and is deleted when that change is scrubbed.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)

@@ -10,9 +10,9 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// Once the first step has deleted some versions, older revisions can no longer be read. So that step already records
-// the long revision as scrubbed. If the member crashes before the last step, part of the recorded revision is left
-// over. The first scrub after Open therefore starts one revision earlier.
+// The first step already records the long revision as scrubbed, because older revisions become unreadable as soon as
+// any version is deleted. After a crash, the recorded revision may therefore be only partly scrubbed. To finish it, the
+// first scrub after Open starts one revision earlier.
 
 // scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -58,7 +58,7 @@ func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func()
 					return false, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 				}
 				if !goOn {
-					return true, nil // An ingest has replaced the rows, so the scrub starts over.
+					return true, nil // A snapshot has replaced the store's rows, so the scrub starts over.
 				}
 				if !pause() {
 					return false, nil
@@ -117,7 +117,7 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 }
 
 // stepOfLong runs one step of scrubLong: it takes a few changes from r.changes, and deletes the versions that they made
-// obsolete. In scrubLong's first pass, when r.keeper is set, it only clears r.changes.
+// obsolete. If r.keeper is set, it only clears r.changes, because that pass of scrubLong must not delete anything.
 //
 // stepOfLong returns false if a snapshot has been ingested since the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
@@ -149,7 +149,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		s.partlyScrubbed.Store(true) // Store.Scrubbed will report r.to, although part of it remains to be scrubbed.
+		s.partlyScrubbed.Store(true) // Store.Scrubbed will return r.to, although that revision is not fully scrubbed yet.
 		return true, s.commitScrub(&step, r.to)
 	}
 	if err := s.commitScrub(&step, r.to); err != nil {

@@ -27,8 +27,8 @@ type Store struct {
 	// scrubbing is the revision up to which Scrub has started to delete versions. It advances before the deletion, and
 	// scrubbed advances after it. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while the revision that [Store.Scrubbed] returns is not fully scrubbed yet. This happens if
-	// the revision has so many changes that it takes several steps (see scrublong.go).
+	// partlyScrubbed is set while [Store.Scrubbed] returns a revision that is not fully scrubbed yet. This happens if
+	// the revision has so many changes that scrubbing it takes several steps (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
@@ -50,8 +50,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). Once Open has returned, a goroutine must hold commitMu to
-	// change this field. The applying goroutine may hold scrubMu instead.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing this field requires commitMu. As an exception,
+	// the applying goroutine can change it while holding only scrubMu.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

@@ -11,7 +11,7 @@ import (
 )
 
 // In each group that receives writes, the sequencer records the time of a revision about once a second (see
-// storage/evaluate). Any other revision was created at most a second after the last recorded time before it.
+// storage/evaluate). A revision without a recorded time was created at most a second after the previous recorded time.
 //
 // The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go backwards
 // when the sequencer changes.
@@ -121,7 +121,7 @@ const timesSlack = time.Hour
 // ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be read. The
 // newest of these timestamps is kept, because the revisions that follow it may have no timestamp of their own.
 func (s *Store) ForgetTimes(t time.Time) error {
-	// Keep an Ingest from replacing the rows meanwhile.
+	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	after, ok, err := s.MomentAfter(t)

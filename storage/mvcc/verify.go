@@ -226,8 +226,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// This might not be damage. A migration can skip versions, and then compacts the store in the same
-			// multi-group change. Only core records that compaction, and core has yet to apply it.
+			// This might not be damage. A migration can skip versions, and compacts the store in the same multi-group
+			// change. Only core records that compaction, and core has not applied it yet.
 			v.isUndecided = true
 			return
 		}
@@ -417,8 +417,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version that was most recently passed to fn. If a pending BulkDelete has deleted that version, the
-	// tombstone may be missing. The closure below then makes one up, without a sub-revision, and passes it to fn.
+	// last is the version that was most recently passed to fn. A pending BulkDelete may have deleted it without writing
+	// a tombstone yet. In that case the closure below passes a synthetic tombstone to fn, without a sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

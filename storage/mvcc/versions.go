@@ -25,7 +25,7 @@ func (s *Store) Versions(
 	}, span, filter, fn)
 }
 
-// ErrNoTombstones means that a BulkDelete still lacks tombstones.
+// ErrNoTombstones means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
 var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
 
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or a copy

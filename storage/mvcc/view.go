@@ -99,9 +99,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view lacks the versions that were scrubbed before it was opened, so v.Compacted must be at least the
-		// revision of that scrub. s.Compacted() and scrubbed are high enough for this store, because both are read
-		// after the view was opened.
+		// Reads below v.Compacted are refused, so v.Compacted must not be below any revision that Scrub had reached
+		// when the view was opened. For this store, s.Compacted() and scrubbed ensure that, because both are read after
+		// the view was opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -138,7 +138,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 // Applied returns how far the core group has applied its log. Core may be behind or ahead of the view's Revision.
 func (v *View) Applied() Applied { return v.applied }
 
-// ConfState returns raft's configuration in core, nil if there is none.
+// ConfState returns the core group's raft configuration, or nil if there is none.
 func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
@@ -158,8 +158,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key, newest first. It is faster than Versions. The argument newest
-// is true for the first version of each key.
+// VersionsByKey calls fn for every version, key by key. Each key's versions come newest first, and fn's last argument
+// is true for the newest one. VersionsByKey is faster than Versions.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
 	w := &v.walk
 	var row Version

@@ -111,7 +111,7 @@ func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 		if c := cmp.Compare(rows[i].store, rows[j].store); c != 0 {
 			return c
 		}
-		// The versions of a key are stored newest first.
+		// Sort each key's versions newest first, which is the order in which they are stored.
 		return cmp.Or(bytes.Compare(key(i), key(j)), cmp.Compare(j, i))
 	})
 	for n, i := range r.order {
@@ -175,7 +175,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 // eachVersion calls fn for each version that w visits. While fn processes one batch of versions, another
 // goroutine reads the next batch.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // The caller's context may report an error before the child context below does.
+	caller := ctx // Keep the parent context, because it may report a cancellation before its child does.
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)

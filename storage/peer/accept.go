@@ -211,7 +211,7 @@ type inbound struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// active holds the calls being handled, and bytes is the size of their payloads.
+	// active holds the calls that are being handled. inbound.bytes is the total size of their payloads.
 	active map[uint64]*Incoming
 	bytes  int
 	// count is the number of active calls, plus the number of answers in the outbox.
@@ -403,13 +403,13 @@ func (s *inbound) answer(answers []record) {
 func (s *inbound) fail(id uint64, f failure) error {
 	err := s.out.push(f.record(id), false)
 	if err != nil {
-		s.cut() // Close the connection instead, so that the caller gets ErrUnknown.
+		s.cut() // The error cannot be queued. Close the connection, so that the caller gets ErrUnknown.
 	}
 	return err
 }
 
-// repliesTaken is called by the writer after it has taken batch from the outbox. The calls that batch answers then no
-// longer count against Config.MaxCalls.
+// repliesTaken stops counting calls against Config.MaxCalls once their answers have left the outbox. The writer calls
+// it with each batch of records that it has taken.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

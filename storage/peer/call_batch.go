@@ -13,7 +13,7 @@ import (
 // The calling side uses CallAsync. The receiving side uses Config.HandleBatch and Answers. On the wire, batched calls
 // are ordinary calls.
 
-// AsyncCall is a call whose caller does not block until the answer arrives.
+// AsyncCall is a call that does not block its caller. See [Transport.CallAsync].
 type AsyncCall struct {
 	// Caller is arbitrary data for the caller's use.
 	Caller any

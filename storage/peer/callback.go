@@ -125,8 +125,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback opens a connection to a member that cannot dial this one. On that connection, it serves the gRPC method
-// that the other member names.
+// serveCallback dials a member that cannot dial this one. That member then sends the name of a gRPC method, and
+// serveCallback serves the method on the new connection.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

@@ -14,7 +14,7 @@ type pendingCall struct {
 	async *AsyncCall
 	reply []byte
 	err   error
-	// method is set before the call is added to the callTable.
+	// method is the call's method. It is set before the call is added to the callTable.
 	method byte
 
 	// sent is set once the writer has taken the call from the queue. outbox.mu guards it.
@@ -23,8 +23,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish wakes the caller of a synchronous call, or appends an asynchronous call to the given slice. It returns the
-// slice in both cases.
+// finish completes the call. If the call is synchronous, finish wakes its caller and returns the slice unchanged.
+// Otherwise it appends the call to the slice and returns the result.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)

@@ -43,11 +43,11 @@ const (
 // record is one item of a frame.
 type record struct {
 	kind byte
-	// method is the method of a call, or the class of a failure.
+	// method is the method of a call. In a failure, it is the error class.
 	method byte
 	// code is the code of a failure.
 	code byte
-	// id is the ID of a call, or the group of a raft message.
+	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
 	// call points to the caller's state while a call record is queued.

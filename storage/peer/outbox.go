@@ -242,17 +242,16 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty, and no [notice] is left either: all notices were due, so takeNoticeLocked has returned
-		// the newest and discarded the rest.
+		// The queue is empty, so every [notice] was due, and takeNoticeLocked has left none behind. Nothing remains to
+		// be sent.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that is due, meaning that all records queued before it have
-// been taken. If no notice is due, it returns false, and protects any waiting notice from being replaced (see
-// noticePinned).
+// takeNoticeLocked removes and returns the newest [notice] that is due. A notice is due once all records queued before
+// it have been taken. If none is due, takeNoticeLocked returns false, and sets noticePinned if a notice is waiting.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

@@ -134,7 +134,7 @@ func (p *peer) run() {
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
-		// (callback.go) breaks, to give the peer time to dial us again. Dialing such a peer failed even while it was
+		// (callback.go) breaks, to give the peer time to dial us again. We could not dial that peer even while it was
 		// up, so a refused connection does not prove that it is down.
 		graceDeadline time.Time
 	)

@@ -86,7 +86,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 			break
 		}
 		if err != nil {
-			return err // The other side sees the connection end early.
+			return err // The receiver notices the failure, because the connection ends before the snapshot is complete.
 		}
 		for ; err == nil && len(chunk) > p.t.cfg.MaxChunkBytes; chunk = chunk[p.t.cfg.MaxChunkBytes:] {
 			err = out.send(snapshotPart, chunk[:p.t.cfg.MaxChunkBytes])

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// minCopyAge is the age at which a group's log is copied to a new segment, if the log is short. The age is the
-	// number of segments created since the log's first entry was written. Without copying, an idle group would keep old
-	// segments from becoming obsolete.
+	// minCopyAge is the number of segments after which a short log is copied to the new segment, counted from the
+	// segment that holds the log's first entry. Without copying, the log of an idle group would keep old segments from
+	// becoming obsolete.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).

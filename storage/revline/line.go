@@ -27,7 +27,7 @@ type Sink interface {
 type Config struct {
 	// Groups lists the IDs of the groups.
 	Groups []mvcc.GroupID
-	// Applied is how far each group is applied, in the order of Groups.
+	// Applied holds the position up to which each group has applied its log, in the order of Groups.
 	Applied []mvcc.Applied
 	// Closed is the value of [Line.Closed] that was stored before the member started.
 	Closed int64
@@ -54,8 +54,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These fields hold the results of the methods Present, Closed and Published. l.present and l.closed are
-	// written with mu held. l.published is written with publishMu held, or with mu held if there is no sink.
+	// These fields hold the results of Present, Closed and Published. Writing l.present or l.closed requires mu.
+	// Writing l.published requires publishMu, or mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often buffered events were dropped.
 	forgotten atomic.Int64
@@ -69,9 +69,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that this member handed out in its last epoch and has also applied. Later
-	// sequencers hand out only greater revisions. ownRevision is 0 during the epoch, and is set when the epoch ends. It
-	// can still rise after that, as outstanding revisions are applied.
+	// ownRevision marks the end of this member's last epoch: later sequencers hand out only greater revisions. It is 0
+	// during the epoch. When the epoch ends, it is set to the greatest applied revision. It rises if more of the
+	// epoch's revisions are applied afterwards.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
 	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
@@ -126,7 +126,7 @@ func New(cfg Config) *Line {
 // Present returns the greatest revision that may appear in a response.
 func (l *Line) Present() int64 { return l.present.Load() }
 
-// Closed returns the greatest revision up to which everything is applied here.
+// Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
 func (l *Line) Closed() int64 { return l.closed.Load() }
 
 // Published returns the revision up to which the sink has received all events. It is at most Closed.
@@ -287,9 +287,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: a later sequencer has taken over this group, so end this member's epoch before handling the batch. The
-		// batch may hold revisions from the later sequencer, and this member does not know which of that sequencer's
-		// other revisions are still unapplied.
+		// NB: a later sequencer has taken over this group, so end this member's epoch before handling the batch. During
+		// its epoch, this member assumes that it knows every unapplied revision. But the batch may come from the later
+		// sequencer, whose unapplied revisions are unknown here.
 		l.endLocked()
 	}
 	if fenced {
@@ -400,9 +400,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Do not raise
-		// l.present until it ends. During the epoch, findClosedLocked derives the closed revision from l.present, and
-		// would count revisions as applied that this member has not applied.
+		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Leave l.present
+		// unchanged until it ends. Otherwise findClosedLocked, which relies on l.present during the epoch, would count
+		// unapplied revisions as closed.
 		return
 	}
 	l.raisePresent(revision)

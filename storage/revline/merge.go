@@ -19,7 +19,7 @@ type merge struct {
 	// maxBytes limits queuedBytes. The largest queued revision does not count against the limit, so that a
 	// revision of any size can be published.
 	maxBytes int
-	// last is the revision of the most recently added event.
+	// last holds the revision of the most recently added event, and the size of that revision's events so far.
 	last heldRevision
 	// largest is the queued revision with the most bytes, if known.
 	largest heldRevision
@@ -107,7 +107,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold adds the size of a new event to the totals.
+// hold adds the size of a newly queued event to m.queuedBytes, and updates m.last and m.largest.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.queuedBytes += n
@@ -159,8 +159,9 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes the bulk deletes up to revision closed, and the queued events up to the last bulk delete's revision.
-// It returns them as publications, in order. Each revision with a bulk delete gets its own [publication].
+// takeBulk removes and returns the bulk deletes at or below the closed revision, together with the queued events up to
+// the last of these deletes. The result is in revision order. Each revision with a bulk delete gets its own
+// [publication].
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main

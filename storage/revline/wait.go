@@ -92,8 +92,7 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 }
 
 // WhenSettled calls fn once the given groups have applied all their changes at or below revision. fn receives the
-// [Point] at which to serve a read. epoch is this member's term as the sequencer. If that term ends first, fn receives
-// ErrEpochEnded.
+// [Point] at which to serve a read. If this member's given epoch ends first, fn receives ErrEpochEnded.
 func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {
@@ -135,8 +134,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 // HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
 // to the given revision.
 //
-// It returns false while the member is still the sequencer. It also returns false for a revision above the last one
-// that the member both handed out and applied, because a later sequencer may have used such a revision.
+// It returns false while the member is still the sequencer. It also returns false if the revision might come from a
+// later sequencer (see Line.ownRevision).
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

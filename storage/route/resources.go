@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers the Kubernetes resources that a [Table] routes to groups other than core. All remaining keys share
-// the number [Other], so clients cannot add numbers by writing new keys. A Resources value is immutable, and is safe
-// for concurrent use.
+// Resources assigns a number to each Kubernetes resource that a [Table] routes to a group other than core. All other
+// keys share the number [Other], so the set of numbers is fixed, whatever keys clients write. A Resources value is
+// immutable, and is safe for concurrent use.
 type Resources struct {
 	table *Table
 	names []string

@@ -26,11 +26,12 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in any state or log.
 	NewestEpoch uint64
-	// MissingDecision is the lowest ID of a decision that core's log lacks although another group has received it. It
-	// is 0 if there is none. A decision's ID is its index in core's log. That log's entries from this index on were
-	// never committed.
+	// MissingDecision is the ID of the first decision that is missing from core's log although another group has its
+	// completion, or 0 if there is none. The ID is an index in core's log. The entries that this log has at or after
+	// that index were never committed.
 	MissingDecision uint64
-	// Unverified is set if a decision in core's log might be abandoned, and a compaction has removed the evidence.
+	// Unverified is set if FindAbandoned could not check whether a group has applied its part of a decision in core's
+	// log, because the group has compacted those revisions. That decision might be abandoned.
 	Unverified bool
 }
 
@@ -78,7 +79,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// A completion can match an abandoned decision, if the next epoch has logged an equal decision at the same index.
+	// Core's log is abandoned from this index on, so it also lacks any completed decision at or after the index. The
+	// earlier checks can miss that, because the next epoch may have logged an equal decision at the same index.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -93,20 +95,21 @@ type survey struct {
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions that this change creates in each group other than core.
+	// decision holds the revisions of core's last applied decision (decisionID), for each group other than core.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps the revisions of committed multi-group changes to the IDs of those changes. It covers core's last
-	// decision, and the unapplied completions.
+	// decidedBy maps a revision to the ID of the committed multi-group change that created it. It has the revisions of
+	// core's last applied decision, and those of the unapplied completions.
 	decidedBy map[int64]uint64
-	// lastCompleted is the highest ID of a decision whose completion is in any state or log.
+	// lastCompleted is the highest decision ID for which any group has applied or logged a completion.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the effects of the decisions in core's log that are not known to be committed.
+	// parts holds the effects of each decision in core's log, by decision and group. It omits the decisions that are
+	// known to be committed.
 	parts map[partID]loggedPart
 }
 
-// partID identifies a decision's effects on one group other than core.
+// partID identifies a part of a decision. A part is the decision's effects on one group other than core.
 type partID struct {
 	decision uint64
 	group    mvcc.GroupID
@@ -193,7 +196,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if err != nil {
 			return err
 		}
-		// A completion is proposed only after its decision is committed. That decision may be from an older epoch.
+		// A completion is never abandoned: it is proposed only after its decision is committed. That decision may be
+		// from an older epoch.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)
@@ -229,8 +233,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// A new epoch first completes all committed changes, and then uses higher revisions. If a newer epoch has skipped
-	// either step for w, then w was not committed.
+	// A new epoch first completes all committed changes, and then hands out higher revisions. So w was not committed if
+	// a newer epoch has written without completing w, or at a revision that is not above all of w's.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index
@@ -238,12 +242,13 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 			return true, nil
 		}
 	}
-	// A group applies revisions in increasing order. If w's group has yet to complete core's last decision, w's
-	// revisions must be lower than that decision's.
+	// A group applies revisions in increasing order. Suppose that w's group must apply its part of core's last decision
+	// after w. Then w cannot have been committed unless all its revisions are below that part's.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
-	// Revisions are unique, so w cannot share one with another decision. A decision's ID is its index in core's log.
+	// Revisions are unique. So w was not committed if a committed decision has one of w's revisions, unless w is that
+	// decision. A decision's ID is its index in core's log.
 	for _, revision := range w.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (w.group != mvcc.CoreGroup || id != w.index) {
 			return true, nil
@@ -266,7 +271,7 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		return false, nil
 	case isPart && applied.Completed >= w.index: // The group may have applied its part of w.
 		return false, nil
-	case len(part) > 0 && applied.Revision >= part[0]: // The group has reached the revision of w's part, but has not applied that part.
+	case len(part) > 0 && applied.Revision >= part[0]: // The group has reached its first revision in w without applying its part of w.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

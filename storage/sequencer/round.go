@@ -55,8 +55,8 @@ type round struct {
 	// pendingCallbacks counts the callbacks that must still arrive before the round can take its next step.
 	pendingCallbacks int
 	effects          []evaluate.GroupEffects
-	// coreEffects holds the round's effects on the core group, if the round is committed as a [group.KindDecision]
-	// entry.
+	// coreEffects holds the round's effects on the core group. It is used only if the round is committed as a
+	// [group.KindDecision] entry.
 	coreEffects []byte
 	// encodedEffects is otherEffects, encoded for core's log.
 	encodedEffects []byte
@@ -141,8 +141,9 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's groups now, not when it is enqueued. While a lease revocation waits in the queue,
-		// an earlier round can attach keys of another group to the lease.
+		// NB: determine the request's groups now, not when it is enqueued. A lease revocation needs every group that
+		// has keys with the lease, and an earlier round can add such a group while the revocation is queued. No round
+		// is running now, so the set of groups cannot grow.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -236,8 +237,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch ended during the evaluation. A new epoch cannot begin while an evaluation runs, so try to
-		// begin it now.
+		// The round's epoch ended during the evaluation. The next epoch may be waiting, because it cannot begin while
+		// an evaluation runs. Try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}

@@ -59,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed completions to all groups that lack their part of the
-	// last multi-group change. Until then, pendingCompletions may be 0 although the change is incomplete.
+	// completionsProposed is set once the sequencer has proposed the missing completions of the last multi-group
+	// change. Until then, pendingCompletions may be 0 even if some groups lack their part of that change.
 	completionsProposed bool
 	queue               []*call
 	round               *round

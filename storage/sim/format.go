@@ -132,7 +132,7 @@ func formatResult(b *strings.Builder, op evaluate.Op, r evaluate.Result) {
 	b.WriteString("}")
 }
 
-// FormatError formats an error. A semantic error is reduced to its sentinel.
+// FormatError formats an error. If err wraps an error of etcd's API (see [Semantic]), only the wrapped error is shown.
 func FormatError(err error) string {
 	if e := Semantic(err); e != nil {
 		err = e

@@ -21,9 +21,8 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on the compacted revision at the time when the hash was computed. If the requested revision is
-	// that of the last compaction, the store may answer with a hash that it saved earlier. In that case, accept the
-	// hash for any compacted revision that the store has had.
+	// A hash depends on how far the store was compacted when it computed the hash. For the revision of the last
+	// compaction, the store may return a hash that it saved earlier. So for that revision, try every past compaction.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -42,9 +41,11 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, a change at or below the compacted revision is hashed only if it is its key's current version at a
-	// reference revision, the anchor. The anchor is the requested revision, or the compacted revision if no key exists
-	// at the requested one.
+	// As in etcd, the hash covers a compacted change only if the change is still its key's current version at the
+	// anchor revision.
+	//
+	// The anchor is normally the requested revision. If the store is empty at that revision, the anchor is the
+	// compacted revision.
 	anchor := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchor = compacted

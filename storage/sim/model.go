@@ -44,16 +44,16 @@ type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
-	//   - Keys-only responses omit leases.
-	//   - If a range has a sort target but no sort order, only the first limit+1 keys in key order are sorted.
+	//   - Keys-only responses omit leases, unless they are sorted by value.
+	//   - A range with a limit, but without a sort order or a revision filter, is cut to limit+1 keys in key order
+	//     before it is sorted.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.
 	revision int64
 	// compacted is the revision of the last compaction, or -1 if there was none.
 	compacted int64
-	// compactions lists every compacted revision that the store has had, oldest first. The first element is -1, for the
-	// time before any compaction.
+	// compactions holds -1, which stands for no compaction, and then the revision of each compaction, oldest first.
 	compactions []int64
 	// history holds every change in order. This includes the changes of the running txn, at revision+1.
 	history []change
@@ -498,8 +498,8 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events of a span in the revisions [from, to], in order. Each event's PrevKv is the result
-// of Previous for the event's key and revision.
+// Changes returns the events of a span in the revisions [from, to], in order. It fills in each event's PrevKv with
+// [Model.Previous].
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
 	// A read may start at the compacted revision itself. A compaction keeps each key's last change at that
 	// revision, even if that change is a deletion.

@@ -160,7 +160,7 @@ func (r *Replay) sort() error {
 			continue
 		}
 		if c.Result.Revision == low {
-			return fmt.Errorf("sim: the revision did not advance from an earlier call to a write\nwrite: %s\nearlier call: %s",
+			return fmt.Errorf("sim: the revision did not advance: a write returned the same revision as an earlier call\nwrite: %s\nearlier call: %s",
 				c, r.bounds.newestBefore(c))
 		}
 		if other := r.changed[c.Result.Revision]; other != nil {
@@ -201,7 +201,7 @@ func (r *Replay) advance() (done bool, err error) {
 	}
 	if c := r.changed[revision]; c != nil {
 		if r.queues[c.Worker][0] != c {
-			return false, fmt.Errorf("sim: a worker made these two calls in this order, but the second must be replayed first\n%s\n%s",
+			return false, fmt.Errorf("sim: the revisions of these two calls contradict the order in which their worker made them\n%s\n%s",
 				r.queues[c.Worker][0], c)
 		}
 		if diff := r.try(c); diff != nil {

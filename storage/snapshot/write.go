@@ -119,7 +119,7 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 // revokedTTL is the TTL that a snapshot records for a revoked lease. The lease's real TTL is no longer known.
 const revokedTTL = 1
 
-// count adds v to the row count and the size of the key bucket. Versions arrive in key order.
+// count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
 func (wr *Writer) count(v *mvcc.Version, newest bool) error {
 	wr.rows++
 	wr.bytes += revisionLen + int64(versionSize(v))
