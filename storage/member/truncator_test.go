@@ -219,6 +219,26 @@ func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
 	require.Positive(t, healthy.log.count("sending a snapshot"))
 }
 
+// A leader must abort a snapshot if a CORRUPT alarm names it during the transfer.
+func TestCorruptAlarmAbortsSnapshot(t *testing.T) {
+	fs, open := gate()
+	defer open()
+	l := newLagging(t, fs, nil)
+	l.write(70, 500_000) // The snapshot must not fit into the connection's buffers.
+	corrupt := l.leader()
+	require.NoError(t, l.lags.open())
+	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
+	_, err := corrupt.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{
+		{Key: alarm.Alarm{Kind: alarm.Corrupt, Member: corrupt.id()}.Row(), Value: []byte{}},
+	})
+	require.NoError(t, err)
+	open()
+	l.eventually(func() bool {
+		return corrupt.log.count("could not send a snapshot; retrying with backoff") > 0
+	}, "the snapshot is not aborted")
+	require.Less(t, l.metric(l.lags, "pebbledash_group_applied_index"), l.metric(corrupt, "pebbledash_group_log_first_index"))
+}
+
 // farLogs pretends that a replica is more than MaxCatchUpBytes behind if its index is in [first, upTo]. Keeping
 // log entries for such a replica is too costly.
 type farLogs struct {
