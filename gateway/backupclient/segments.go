@@ -210,7 +210,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return head.To, nil
 	}
 	size, err := s.repository.AddSegment(ctx, from.line, head, changes)
-	if errors.Is(err, errStalled) || ctx.Err() != nil {
+	if errors.Is(err, errStalled) || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		s.tryNextEndpoint()
 	}
 	if err != nil {
