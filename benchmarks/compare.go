@@ -17,9 +17,9 @@ import (
 // second, so servers that take turns cannot be compared to within a few percent. Servers that run together are slowed
 // alike.
 func runCompare(ctx context.Context, turns []*turn) (err error) {
-	if turns[0].repetition%2 == 1 {
-		slices.Reverse(turns) // Alternate the order, in case it matters which server starts first.
-	}
+	// Rotate the servers, in case it matters which one starts first.
+	first := turns[0].repetition % len(turns)
+	turns = slices.Concat(turns[first:], turns[:first])
 	cells := make([]cell, len(turns))
 	for i, t := range turns {
 		server, stop, startErr := t.start(ctx, t.maxQuota())

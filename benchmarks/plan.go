@@ -110,7 +110,7 @@ var modes = map[string]mode{
 		members: 3, loads: []workload.Load{workload.Grouped[0], workload.Grouped[2]}, shapes: clusterShapes,
 	}},
 	compareMode: {runCompare, plan{
-		turns: 11, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
+		turns: 12, warmup: 500 * time.Millisecond, measure: 2 * time.Second,
 		members: 1, loads: workload.Loads, shapes: singleShapes[:2],
 	}},
 	"overload": {inTurn(runOverload), plan{
