@@ -78,6 +78,7 @@ func TestHasApplied(t *testing.T) {
 		e.Put(int64(i), []byte(key), mvcc.Head{Create: 2, Version: 1, Lease: int64(min(i, 1))}, 0, nil)
 	}
 	applied := change{"k", "v", "a", "c", 2, 1}
+	asRange := change{"k", "v", "a", "c", 2, 0} // This range deletes the same keys as the lease's revocation.
 	s := newScript(t)
 	b := s.store.NewBatch()
 	require.NoError(t, b.Add(1, 1, append(e.Bytes(), encode(applied)...)))
@@ -86,6 +87,10 @@ func TestHasApplied(t *testing.T) {
 	for range 2 {
 		for _, c := range []change{
 			applied,
+			asRange,
+			{"k", "v", "a", "b", 2, 0},
+			{"k", "v", "a", "c", 1, 0},
+			{"k", "v", "a", "c", 3, 0},
 			{"l", "v", "a", "c", 2, 1},
 			{"k", "w", "a", "c", 2, 1},
 			{"k", "v", "A", "c", 2, 1},
@@ -96,7 +101,7 @@ func TestHasApplied(t *testing.T) {
 		} {
 			has, err := s.store.HasApplied(t.Context(), encode(c))
 			require.NoError(t, err)
-			require.Equal(t, c == applied, has, c)
+			require.Equal(t, c == applied || c == asRange, has, c)
 		}
 		_, err = s.store.WriteTombstones(t.Context(), 10)
 		require.NoError(t, err)
