@@ -169,14 +169,13 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]
 	var note appliedNote
-	configured := false
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
 			// Leave this entry for the next batch. A long entry or a fence must be the first of its batch (see
 			// mvcc.Store.IsLong and Line.Applied).
 			break
 		}
-		if err := a.add(batch, entries[n], &note, &configured); err != nil {
+		if err := a.add(batch, entries[n], &note); err != nil {
 			batch.Drop()
 			return 0, err
 		}
@@ -232,7 +231,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 		a.g.counts.committed.Add(int64(answered))
 	}
 	_ = a.g.inbox.apply(note)
-	if configured {
+	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
 	notify(later) // Notify the listeners last, so that the loop can continue while they run.
@@ -249,10 +248,9 @@ func (a *applier) isLong(data []byte) bool {
 //
 // The sequencer stamps each of its entries with its epoch and a sequence number. The entry takes effect only if the
 // epoch is the group's current one, and the number is the next in sequence (docs/protocol.md, 2).
-func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote, configured *bool) error {
+func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {
-		*configured = true
 		if err := a.configure(batch, re); err != nil {
 			return err
 		}

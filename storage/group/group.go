@@ -78,7 +78,8 @@ type Observer interface {
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
-	// Configured is called after a change to raft's configuration has been stored.
+	// Configured is called when raft can accept the next configuration change. Applied or Restored has already reported
+	// the last one.
 	Configured()
 }
 

@@ -588,6 +588,9 @@ type observer struct {
 func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	m := o.m
 	m.loadConf(o.place)
+	if out.ConfChanged {
+		m.loadMembers()
+	}
 	m.pos[o.place] = m.c.truth.applied(o.place, m.pos[o.place], m.stores[o.place].Applied(), m.expandBulk(o.place, out))
 	if o.place == 0 {
 		m.leases.applied(out.Leases)
@@ -642,6 +645,7 @@ func (o observer) Restored(mvcc.Applied) {
 	o.m.c.tally.Snapshots++
 	o.m.c.tally.Staged += min(len(o.m.stores[o.place].Staged()), 1)
 	o.m.loadPos(o.place)
+	o.m.loadMembers()
 	if o.place != 0 {
 		return
 	}
@@ -673,7 +677,6 @@ func (o observer) Changed() { o.m.news++ }
 
 // Configured implements group.Observer.
 func (o observer) Configured() {
-	o.m.loadMembers()
 	if o.place == 0 {
 		o.m.c.admit(o.m.core().Replicas())
 	}

@@ -17,6 +17,9 @@ func (o observer) isCore() bool { return o.place == 0 }
 
 // Applied implements group.Observer.
 func (o observer) Applied(index uint64, out *mvcc.Outcome) {
+	if out.ConfChanged {
+		o.loadMembers()
+	}
 	if len(out.Leases) > 0 && o.isCore() {
 		o.m.leases.applied(out.Leases)
 	}
@@ -45,6 +48,7 @@ func (o observer) Restored(at mvcc.Applied) {
 	// Scrub again, because the snapshot may have brought back compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
+	o.loadMembers()
 	if !o.isCore() {
 		return
 	}
@@ -77,14 +81,16 @@ func (o observer) Fenced(epoch, completed uint64) {
 func (o observer) Changed() { o.m.seq.changed.notify() }
 
 // Configured implements group.Observer.
-func (o observer) Configured() {
+func (o observer) Configured() { o.m.membership.changed.notify() }
+
+// loadMembers updates the member list after a configuration change. It must run before reads can see the change's
+// index. Otherwise a restarted member could become ready with an outdated list.
+func (o observer) loadMembers() {
 	if o.isCore() || !o.m.membership.refusesAll() {
 		if err := o.m.membership.load(); err != nil {
 			o.m.fail(err)
-			return
 		}
 	}
-	o.m.membership.changed.notify()
 }
 
 // onEpochBegin is called when this member has become the sequencer.

@@ -201,10 +201,6 @@ func (rc *reconfig) settle(ctx context.Context) error {
 			rc.membership.changed.notify()
 		})
 	})
-	if err == nil {
-		// The applier might not have reloaded the member list yet.
-		err = rc.withDatabases(ctx, func(context.Context) error { return rc.membership.load() })
-	}
 	rc.unsettled.Store(err != nil)
 	return err
 }

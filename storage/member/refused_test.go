@@ -26,6 +26,8 @@ type removal struct {
 	*Member
 	t       *testing.T
 	indexes [2]uint64
+	// outcomes holds the outcome of each group's last batch.
+	outcomes [2]mvcc.Outcome
 }
 
 // newRemoval creates a removal with empty states.
@@ -68,8 +70,13 @@ func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
 	for _, id := range removed {
 		require.NoError(r.t, b.SetMember(id, nil))
 	}
-	_, err = b.Commit()
+	r.outcomes[groupIndex], err = b.Commit()
 	require.NoError(r.t, err)
+}
+
+// report passes a group's last batch to the member. The applier does this before reads can see the batch.
+func (r *removal) report(groupIndex int) {
+	observer{r.Member, groupIndex}.Applied(r.indexes[groupIndex], &r.outcomes[groupIndex])
 }
 
 // TestRemovalsAtOnce checks that a removal is not missed if it happens during a flush. The core group removes
@@ -82,16 +89,16 @@ func TestRemovalsAtOnce(t *testing.T) {
 		r.apply(1, []uint64{stays})
 		var told atomic.Bool
 		others.Go(func() {
-			observer{r.Member, 1}.Configured()
+			r.report(1)
 			told.Store(true)
 		})
-		for i := 0; i < 10_000 && !told.Load(); i++ { // Bound the wait: Configured may block until the flush ends.
+		for i := 0; i < 10_000 && !told.Load(); i++ { // Bound the wait: report may block until the flush ends.
 			runtime.Gosched()
 		}
 	}))
 	r.apply(1, []uint64{stays, leaves})
 	r.apply(0, []uint64{stays}, leaves, another)
-	observer{r.Member, 0}.Configured()
+	r.report(0)
 	others.Wait()
 	require.NoError(t, handler{r.Member}.Admit(stays))
 	require.Error(t, handler{r.Member}.Admit(another))
@@ -106,11 +113,11 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	r := newRemoval(t, func() { flushes.Add(1) })
 	r.apply(1, []uint64{stays, leaves})
 	r.apply(0, []uint64{stays}, leaves)
-	observer{r.Member, 0}.Configured()
+	r.report(0)
 	require.NoError(t, handler{r.Member}.Admit(leaves))
 	require.Zero(t, flushes.Load())
 	r.apply(1, []uint64{stays})
-	observer{r.Member, 1}.Configured()
+	r.report(1)
 	require.Error(t, handler{r.Member}.Admit(leaves))
 	require.Positive(t, flushes.Load())
 }
@@ -122,11 +129,11 @@ func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})
 	r.apply(0, []uint64{stays}, leaves, another)
-	observer{r.Member, 0}.Configured()
+	r.report(0)
 	require.NoError(t, handler{r.Member}.Admit(leaves))
 	require.Error(t, handler{r.Member}.Admit(another))
 	r.apply(1, []uint64{stays, another})
-	observer{r.Member, 1}.Configured()
+	r.report(1)
 	require.Error(t, handler{r.Member}.Admit(leaves))
 	durable, err := r.backend.replicas[1].store.DurableApplied()
 	require.NoError(t, err)

@@ -107,6 +107,8 @@ type Outcome struct {
 	// 0 if there are none.
 	Compactions []int64
 	Compacted   int64
+	// ConfChanged is set if the batch has stored raft's configuration.
+	ConfChanged bool
 	// Revision is the store's revision after the batch.
 	Revision int64
 }
@@ -391,6 +393,7 @@ func (b *Batch) SetMember(id uint64, row []byte) error {
 
 // SetConfState stores raft's configuration as of this batch.
 func (b *Batch) SetConfState(state []byte) error {
+	b.out.ConfChanged = true
 	return b.setMeta(metaConfState, state)
 }
 
