@@ -160,7 +160,7 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 			return (c.End > crashBegin || c.Unknown) && leaseOf(c.Op) == lease
 		})
 	}
-	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Witness: witness(target)}
+	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), Witness: witness(target)}
 	if l.routes != nil {
 		again.Crash = crashBegin
 	}

@@ -89,6 +89,9 @@ type Replay struct {
 	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
 	// have seen the lost change.
 	Crash int64
+	// Compacted is the store's compacted revision, or 0. If an unanswered call made this compaction, other calls may
+	// have seen it.
+	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
 	queues [][]*Call
@@ -99,6 +102,8 @@ type Replay struct {
 	gap bool
 	// compacted lists the compactions so far, oldest first.
 	compacted []compaction
+	// unansweredCompact is the unanswered call that compacted the store at r.Compacted, or nil.
+	unansweredCompact *Call
 }
 
 // compaction records a compacted revision and how long it was in force.
@@ -145,6 +150,9 @@ func (r *Replay) sort() error {
 			r.queues = append(r.queues, nil)
 		}
 		r.queues[c.Worker] = append(r.queues[c.Worker], c)
+		if op, ok := c.Op.(*evaluate.Compact); ok && c.Unknown && op.Revision == r.Compacted {
+			r.unansweredCompact = c
+		}
 		if c.Unknown || c.Err != nil {
 			continue
 		}
@@ -338,9 +346,13 @@ func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
 	compact, compacts := c.Op.(*evaluate.Compact)
+	candidates := r.compacted
+	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
+		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
+	}
 	// Try each compacted revision that may have been in force during the call. A read that runs concurrently with a
 	// Compact call may miss the compaction, even if the read's response has a higher revision than Compact's response.
-	for _, last := range slices.Backward(r.compacted) {
+	for _, last := range slices.Backward(candidates) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
 		}
@@ -394,6 +406,9 @@ func (m *Model) mark() (back func()) {
 func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = t.Compacted(); m.compacted == 0 {
 		m.compacted = -1
+	}
+	if !slices.Contains(m.compactions, m.compacted) {
+		m.compactions = append(m.compactions, m.compacted)
 	}
 	ids, err := t.Leases()
 	if err != nil {

@@ -6,16 +6,17 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
 // oneLease is a Target that has only lease 7.
 type oneLease struct {
 	sim.Target
-	ttl int64
+	ttl, compacted int64
 }
 
-func (oneLease) Compacted() int64                       { return 0 }
+func (l oneLease) Compacted() int64                     { return l.compacted }
 func (oneLease) Leases() ([]int64, error)               { return []int64{7}, nil }
 func (l oneLease) Lease(int64) (int64, [][]byte, error) { return l.ttl, nil, nil }
 
@@ -31,4 +32,41 @@ func TestAdoptCopiesTTL(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want, ttl)
 	}
+}
+
+// overwritten returns a model in which one key was put at revisions 2 and 3.
+func overwritten(t *testing.T) *sim.Model {
+	t.Helper()
+	m := sim.NewModel()
+	for range 2 {
+		_, err := m.Do(&evaluate.Put{Key: []byte("k")})
+		require.NoError(t, err)
+	}
+	return m
+}
+
+// An unanswered compaction at the last revision may survive a crash. The model must accept the resulting hash.
+func TestAdoptRecordsCompaction(t *testing.T) {
+	store, m := overwritten(t), overwritten(t)
+	_, err := store.Do(&evaluate.Compact{Revision: 3})
+	require.NoError(t, err)
+	hash, err := store.HashKV(0)
+	require.NoError(t, err)
+	require.False(t, m.IsHashKV(0, hash))
+	require.NoError(t, m.Adopt(oneLease{compacted: 3}, func(int64) bool { return false }))
+	require.True(t, m.IsHashKV(0, hash))
+}
+
+// A read may see an unanswered compaction, but only if the compaction had begun and the store has kept it.
+func TestReplayUnansweredCompaction(t *testing.T) {
+	run := func(begin, kept int64) error {
+		return (&sim.Replay{Model: overwritten(t), UpTo: 4, Compacted: kept, Calls: []*sim.Call{
+			{Worker: 0, Op: &evaluate.Compact{Revision: 3}, Unknown: true, Begin: begin, End: 9},
+			{Worker: 1, Op: &evaluate.Range{Key: []byte("k"), Revision: 2}, Err: mvcc.ErrCompacted, Begin: 2, End: 3},
+			{Worker: 1, Op: &evaluate.Put{Key: []byte("k")}, Result: evaluate.Result{Revision: 4}, Begin: 5, End: 6},
+		}}).Run()
+	}
+	require.NoError(t, run(1, 3))
+	require.Error(t, run(1, 0), "the store has lost the compaction")
+	require.Error(t, run(4, 3), "the compaction began after the read")
 }
