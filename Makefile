@@ -206,9 +206,10 @@ test-long-modules: build
 	$(call in-other-modules,go test -count=1 -timeout 20m ./...)
 
 # The counts of the model and the crash tests are worth a look. Each history makes much garbage
-# and keeps little: collected less often, they take 30% less time.
+# and keeps little: collected less often, they take 30% less time. Keep the "=== RUN" lines:
+# .ci/run needs them to find the output of a failed test.
 test-long-model:
-	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) GOGC=400 go test -timeout 8m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^===' -e '^    ---'
+	PEBBLEDASH_ETCD=$$(benchmarks/peers/build.sh etcd) GOGC=400 go test -timeout 8m -count=1 -v ./storage/sim -factor $(FACTOR) | grep -v -e '^    --- PASS'
 
 # in-other-modules runs a command in the folder of each nested module that has tests. Their tests need
 # -count=1: Go's test cache ignores files outside a module, such as bin/pebbledash and the manifests.
@@ -326,7 +327,7 @@ calls:
 
 .PHONY: simulate
 simulate:
-	go test -timeout 3h ./storage/group -run TestSimulation -count=1 -v -clusters $(CLUSTERS) -first $(FIRST) -restores=$(SHORT_LOGS) | grep -v -e '^===' -e '^    ---' -e digest
+	go test -timeout 3h ./storage/group -run TestSimulation -count=1 -v -clusters $(CLUSTERS) -first $(FIRST) -restores=$(SHORT_LOGS) | grep -v -e '^===' -e '^    --- PASS' -e digest
 
 .PHONY: mutants
 mutants:
