@@ -13,15 +13,13 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// runCompare runs each load against all servers at the same time. A shared machine's speed changes from second to
-// second, so servers that take turns cannot be compared to within a few percent. Servers that run together are slowed
-// alike.
+// runCompare starts all servers, and runs each load against them. A shared machine's speed changes from second to
+// second, so long turns cannot be compared to within a few percent. runCompare therefore loads the servers at the same
+// time, or in quick succession (see [schedule]).
 func runCompare(ctx context.Context, turns []*turn) (err error) {
-	// Rotate the servers, in case it matters which one starts first.
-	first := turns[0].repetition % len(turns)
-	turns = slices.Concat(turns[first:], turns[:first])
-	cells := make([]cell, len(turns))
-	for i, t := range turns {
+	p := turns[0].plan
+	var servers []contender
+	for _, t := range rotated(turns, turns[0].repetition) {
 		server, stop, startErr := t.start(ctx, t.maxQuota())
 		if startErr != nil {
 			return fmt.Errorf("%s: %w", t.peer().name, startErr)
@@ -31,30 +29,54 @@ func runCompare(ctx context.Context, turns []*turn) (err error) {
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.peer().name, err)
 		}
-		cells[i] = cell{p: t.plan, server: server, leader: leader}
+		servers = append(servers, contender{t, cell{p: p, server: server, leader: leader}})
 	}
-	for _, load := range turns[0].loads {
-		for _, shape := range turns[0].shapes {
-			if err := measureTogether(ctx, turns, cells, load, shape); err != nil {
-				return err
+	for _, load := range p.loads {
+		for _, shape := range p.shapes {
+			for _, step := range schedule(servers, p.rounds) {
+				if err := measureTogether(ctx, step, load, shape); err != nil {
+					return err
+				}
 			}
 		}
 	}
 	return nil
 }
 
-// measureTogether measures one load on all servers at once. cells[i] holds the server of turns[i].
-func measureTogether(ctx context.Context, turns []*turn, cells []cell, load workload.Load, shape workload.Shape) error {
-	samples := make([]sample, len(turns))
+// A contender is a running server in the mode "compare".
+type contender struct {
+	turn *turn
+	cell cell
+}
+
+// schedule returns the servers to load in each step. If rounds is 0, a single step loads all servers. Otherwise
+// each round has one step for each server.
+func schedule[S any](servers []S, rounds int) (steps [][]S) {
+	if rounds == 0 {
+		return [][]S{servers}
+	}
+	for round := range rounds {
+		steps = slices.AppendSeq(steps, slices.Chunk(rotated(servers, round), 1))
+	}
+	return steps
+}
+
+// rotated returns a copy of servers, rotated left by n. Rotation keeps the order of the servers from biasing a median.
+func rotated[S any](servers []S, n int) []S {
+	first := n % len(servers)
+	return slices.Concat(servers[first:], servers[:first])
+}
+
+// measureTogether measures one load on the given servers at the same time.
+func measureTogether(ctx context.Context, servers []contender, load workload.Load, shape workload.Shape) error {
+	samples := make([]sample, len(servers))
 	g, ctx := errgroup.WithContext(ctx)
-	for i, c := range cells {
-		c.load, c.shape, c.profile = load, shape, turns[i].profileName(cellName(load, shape))
+	for i, s := range servers {
+		c := s.cell
+		c.load, c.shape, c.profile = load, shape, s.turn.profileName(cellName(load, shape))
 		g.Go(func() (err error) {
-			if samples[i], err = c.run(ctx); err == nil {
-				err = c.checkLeader(ctx)
-			}
-			if err != nil {
-				return fmt.Errorf("%s: %s at %s: %w", turns[i].peer().name, load.Name, shape, err)
+			if samples[i], err = c.run(ctx); err != nil {
+				return fmt.Errorf("%s: %s at %s: %w", s.turn.peer().name, load.Name, shape, err)
 			}
 			return nil
 		})
@@ -62,9 +84,16 @@ func measureTogether(ctx context.Context, turns []*turn, cells []cell, load work
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	table := sheet{"compare-" + load.Name, load.Title + ", all servers at once", "conns/clients", []*metric{serverCPU, rate, memory, written}}
-	for i, t := range turns {
-		t.add(table, shape.String(), samples[i])
+	for i, s := range servers {
+		s.turn.add(compareSheet(s.turn.plan, load), shape.String(), samples[i])
 	}
 	return nil
+}
+
+// compareSheet describes the results table of a load in the mode "compare".
+func compareSheet(p *plan, l workload.Load) sheet {
+	if p.rounds > 0 {
+		return sheet{"rounds-" + l.Name, l.Title + ", one server at a time", "conns/clients", []*metric{serverCPU, rate, p50, p99}}
+	}
+	return sheet{"compare-" + l.Name, l.Title + ", all servers at once", "conns/clients", []*metric{serverCPU, rate, memory, written}}
 }

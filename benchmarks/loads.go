@@ -84,9 +84,6 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 				leftOut = true
 				continue
 			}
-			if err == nil {
-				err = c.checkLeader(ctx)
-			}
 			if err != nil {
 				return fmt.Errorf("%s at %s: %w", load.Name, shape, err)
 			}
@@ -174,6 +171,9 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 	}
 	if r.Ops == 0 {
 		return nil, errors.New("no operation completed during the measurement")
+	}
+	if err := c.checkLeader(ctx); err != nil {
+		return nil, err
 	}
 	c.ops = r.Ops
 	ops := float64(r.Ops)

@@ -56,11 +56,18 @@ func TestParse(t *testing.T) {
 
 	for _, bad := range []string{
 		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "large -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "large -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
+		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1",
 	} {
 		_, _, err := parse(strings.Fields(bad))
 		require.Error(t, err, bad)
 		require.NotErrorIs(t, err, flag.ErrHelp)
 	}
+}
+
+func TestSchedule(t *testing.T) {
+	servers := []string{"a", "b", "c"}
+	require.Equal(t, [][]string{servers}, schedule(servers, 0))
+	require.Equal(t, [][]string{{"a"}, {"b"}, {"c"}, {"b"}, {"c"}, {"a"}}, schedule(servers, 2))
 }
 
 // The quick mode must be planned to take less than five minutes.

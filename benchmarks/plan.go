@@ -38,6 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
+	// rounds is how often the mode "compare" loads each server alone in one turn. 0 loads all servers at once.
+	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
 	overloadKinds []string
@@ -206,6 +208,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"leases", defaults.leases > 0, p.leases > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
 		{"puts", defaults.puts > 0, p.puts > 0},
+		{"rounds", mode == compareMode && p.rounds != 0, p.rounds > 0},
 	} {
 		if f.set && !f.used {
 			return fmt.Errorf("-%s cannot be used in mode %s", f.name, mode)
@@ -274,6 +277,7 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.IntVar(&p.puts, "puts", p.puts, "the number of puts with which compaction measures write amplification")
 	flags.IntVar(&p.kills, "kills", p.kills, "how often failover kills the leader")
 	flags.IntVar(&p.turns, "turns", p.turns, "how many times each server is measured")
+	flags.IntVar(&p.rounds, "rounds", 0, "in compare, load one server at a time, this `number` of times in each turn")
 	flags.DurationVar(&p.warmup, "warmup", p.warmup, "how long a load runs before it is measured")
 	flags.DurationVar(&p.measure, "measure", p.measure, "how long each load is measured")
 	flags.StringVar(&p.kubeAPIServer, "kube-apiserver", "kube-apiserver", "the `program` that the mode apiserver starts")
