@@ -32,10 +32,10 @@ const (
 	tagDeletedBlob    = 108 // blob file ID, file number
 
 	tableEnd    = 1
-	tableMarked = 2  // string
-	tableTime   = 6  // string
+	tableMarked = 2  // whether the table is marked for LSM compaction (a string)
+	tableTime   = 6  // creation time of the table (a string)
 	tablePartOf = 66 // number of the file that backs a virtual table
-	tableBlobs  = 69 // depth, count, then the id and size of each blob file
+	tableBlobs  = 69 // blob reference depth, number of blob files, then the ID and value size of each
 	bottommost  = 6  // the number of the lowest LSM level; not a tag
 )
 

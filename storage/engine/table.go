@@ -110,7 +110,7 @@ func (t *TableWriter) Close() error {
 // REQUIRES: all keys of the tables are in [lower, upper), and nothing writes to that range. Neither lower nor
 // upper has a version suffix.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the span, the
+	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the range, the
 	// ingest would block all commits while flushing that memtable.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)

@@ -38,7 +38,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)
 	defer func() {
-		// The iterators pin their files, so the snapshot is no longer needed.
+		// The iterators pin their files, so the view is no longer needed.
 		if cerr := view.Close(); err == nil {
 			err = cerr
 		}

@@ -51,8 +51,8 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions in c.slot, a ten-minute period of the history. If it deletes nothing, it can return
-// false without an error, for example if the disk is too full to rewrite the remaining versions.
+// cut deletes the oldest versions in c.slot, a ten-minute period of the history. It returns false without an error if
+// it has to skip the deletion, for example because the disk is too full to rewrite the remaining versions.
 func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
 	err = a.do(func() error {
@@ -200,8 +200,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside a.do. If the database fails, a.do can return while its callback is still running.
-		// But findReplacing reads the member's state, and must not run after forEachRow has returned.
+		// findReplacing reads the member's state, so it must not run after forEachRow has returned. Call it outside
+		// a.do, because a.do can return before its callback does if the database fails.
 		if err := a.findReplacing(&last, rows); err != nil {
 			return err
 		}

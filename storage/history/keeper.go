@@ -24,11 +24,13 @@ type keeper struct {
 	group mvcc.GroupID
 	store *mvcc.Store
 
-	// The scrub deletes the versions that were replaced at the revisions in (from, to].
+	// from and to bound the current round of the scrub, which deletes the versions that were replaced at a revision in
+	// (from, to].
 	from, to int64
-	// covered lists the revisions that earlier scrubs have already copied to the history.
+	// covered lists the intervals of revisions for which earlier scrubs have already copied the replaced versions to
+	// the history.
 	covered []Interval
-	// err is the first error of this scrub. Once it is set, no more versions are kept.
+	// err is the first error of this round. Once it is set, the round copies no more versions to the history.
 	err error
 	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
 	// before this revision may have been deleted without being copied to the history.

@@ -115,7 +115,7 @@ func (a *Store) Trim(ctx context.Context) error {
 // trim deletes old versions, one whole time [slot] at a time. If only part of a slot needs to go, trim stops and
 // returns a [cut] that describes this part. The caller must then delete the part.
 //
-// If skipCut is set, trim does not return the first cut. It deletes that whole slot instead, and continues.
+// If skipCut is set, trim deletes the first such slot whole instead of returning a cut, and continues.
 func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := a.slots()
 	if err != nil || len(slots) == 0 {

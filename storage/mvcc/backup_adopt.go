@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Write the 'a' row for the lease that the key had at revision ad.At, if any. The code above has deleted that row
-	// if the dropped version had the same lease.
+	// If the key had a lease at revision ad.At, attach the key to that lease again by writing its 'a' row. This is
+	// necessary even if the dropped version had the same lease, because the code above has then deleted the row.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -219,8 +219,9 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]). Only the core
-// group stores these. It also stores the new closed and compacted revisions.
+// The core method drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]).
+// Only the core group stores members and records. The method also writes the new closed revision ([Store.Closed]) and
+// compacted revision.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {

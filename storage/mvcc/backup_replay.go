@@ -15,8 +15,8 @@ import (
 // Call [Adopt] twice: before the replay, to prepare the backup's state, and after [Replay.Finish], with the new
 // revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows batches the writes. rows.written counts the bytes written to each group, until Replay.stores transfers the
-	// counts to the groups' Applied.Written.
+	// rows batches the writes, and counts the bytes written to each group. The method Replay.stores adds these counts
+	// to each group's Applied.Written, and resets them.
 	rows      *Restore
 	revision  int64
 	compacted int64

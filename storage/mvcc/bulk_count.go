@@ -94,7 +94,7 @@ func (s *Store) head() int64 {
 // selectAttached counts the keys of a lease by reading the lease's attachments ('a' rows). These rows reflect
 // only the newest state.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	compacted := s.Compacted() // Read this first, so that the view has every change up to it.
+	compacted := s.Compacted() // Read before opening the view, so that the view has all changes up to this revision.
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -146,8 +146,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince collects the keys in span that may have changed after revision rev. ok is false if there are more
-// than limit changes, or if the changes cannot be listed.
+// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to the given set. ok is
+// false if the store has more than limit changes after rev, or if the changes cannot be listed.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})

@@ -25,9 +25,9 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at the same revision,
-// and returns that revision as maxCompacted. This is the highest compacted revision of any store, or the argument named
-// compacted if that is higher.
+// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at revision
+// maxCompacted, which is the highest compacted revision of any store. The last argument is a lower bound for
+// maxCompacted.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(

@@ -38,7 +38,7 @@ type GroupID uint16
 // CoreGroup owns every key that no route matches.
 const CoreGroup GroupID = 1
 
-// GroupSet is a set of groups: bit 1<<id is set for the group of that id.
+// GroupSet is a set of groups, stored as a bit mask. Bit n stands for the group with ID n.
 type GroupSet uint64
 
 // OnlyCore is the set that contains only core.

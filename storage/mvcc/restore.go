@@ -159,7 +159,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 }
 
 // attach deletes the stale lease attachments ('a' rows) of group g. For each lease that still has keys in g, it also
-// records that fact in the core group.
+// records in the core group that g uses the lease (a 'j' row).
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {

@@ -115,16 +115,16 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 }
 
 // scrubRound scrubs a range of revisions in steps. Each step ends at a revision, and leaves all rows that a compaction
-// at that revision would keep, including its tombstones (doc.go, invariant 4). If the member restarts in the middle of
-// a round, the store can therefore still be read from that revision on.
+// at that revision would keep. These include the tombstones written at that revision (doc.go, invariant 4). So if the
+// member restarts in the middle of a round, the store can still be read from that revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
 	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
 	from, to int64
-	// keptUpTo is the argument for [Keeper.EndRound]. When the round ends, the keeper has received every version that a
-	// compaction at keptUpTo would delete.
+	// keptUpTo is the revision to pass to [Keeper.EndRound]. When the round ends, the keeper has received every version
+	// that a compaction at that revision would delete.
 	keptUpTo int64
 	// changes holds the changes that remain to be scrubbed, in revision order. It begins with the changes of the
 	// previous round's last revision, because that round left their tombstones in place.

@@ -90,8 +90,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Look for rows of the revision index ('r') that refer to no stored version. There can be none if the pass
-			// over the versions has already found every row of the index.
+			// Look for rows of the revision index ('r') that refer to no stored version. Skip the search if the counts
+			// match, because every row then belongs to a version that was checked above.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -226,8 +226,9 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// This might not be damage. A migration can skip versions, and compacts the store in the same multi-group
-			// change. Only core records that compaction, and core has not applied it yet.
+			// The gap between the versions might not be damage. A migration can skip versions, but then compacts the
+			// store in the same multi-group change. That compaction is recorded only in the core group, which has not
+			// applied the change yet.
 			v.isUndecided = true
 			return
 		}

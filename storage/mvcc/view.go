@@ -99,9 +99,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Reads below v.Compacted are refused, so v.Compacted must not be below any revision that Scrub had reached
-		// when the view was opened. For this store, s.Compacted() and scrubbed ensure that, because both are read after
-		// the view was opened.
+		// Raise v.Compacted to at least the revision that Scrub had reached when the view was opened, because the view
+		// may lack older versions. Neither value from this store can be out of date, because both are read after the
+		// view was opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

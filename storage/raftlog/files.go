@@ -33,7 +33,7 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the index at which the log ended before this change.
+	// Before is the last index of the log before this change.
 	Before uint64
 }
 

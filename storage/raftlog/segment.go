@@ -13,9 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is the number of segments after which a short log is copied to the new segment, counted from the
-	// segment that holds the log's first entry. Without copying, the log of an idle group would keep old segments from
-	// becoming obsolete.
+	// minCopyAge is how many segments back a short log must begin before it is copied to the new segment. Without
+	// copying, the log of an idle group would keep old segments from becoming obsolete.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
