@@ -98,7 +98,7 @@ func (a *Store) Trim(ctx context.Context) error {
 		if err == nil && c != nil {
 			var ok bool
 			if ok, err = a.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && a.Err() == nil {
-				a.cfg.Logger.Warn("cannot trim a time slot of the history; deleting the whole slot instead", "from", c.slot.begin(), "error", err)
+				a.cfg.Logger.Warn("cannot delete part of a time slot of the history; deleting the whole slot instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok

@@ -317,7 +317,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	}
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
-			return fmt.Errorf("mvcc: cannot store the current revision after applying a snapshot: %w", err)
+			return fmt.Errorf("mvcc: cannot write back the member's last fully applied revision after a snapshot: %w", err)
 		}
 	}
 	return s.reload()
