@@ -210,8 +210,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key had a lease at revision ad.At, attach the key to that lease again by writing its 'a' row. This is
-	// necessary even if the dropped version had the same lease, because the code above has then deleted the row.
+	// If the key had a lease at revision ad.At, attach the key to that lease again. The code above has just deleted
+	// this attachment ('a' row) if the dropped version had the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -219,9 +219,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// The core method drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]).
-// Only the core group stores members and records. The method also writes the new closed revision ([Store.Closed]) and
-// compacted revision.
+// core drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]). Only the core
+// group stores these. The method also writes the new closed revision ([Store.Closed]) and compacted revision.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {

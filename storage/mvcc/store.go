@@ -50,8 +50,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing this field requires commitMu. Only the
-	// applying goroutine may hold scrubMu instead.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing this field requires commitMu. As an exception,
+	// the applying goroutine can change it while holding only scrubMu.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

@@ -100,8 +100,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 			v.Scrubbed = scrubbed
 		}
 		// Raise v.Compacted to at least the revision that Scrub had reached when the view was opened, because the view
-		// may lack older versions. Neither value from this store can be out of date, because both are read after the
-		// view was opened.
+		// may lack older versions. For this to hold, s.Compacted() and scrubbed must be read after the view is opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
