@@ -110,8 +110,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode a wide list here instead of in gRPC, so that the work counts against the CPU limit for wide lists (see
-	// cpuShare).
+	// Encode the answer here, while the list still holds its processor. If gRPC encoded it later, that work would
+	// escape the CPU limit for wide lists (see cpuShare).
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }

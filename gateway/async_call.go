@@ -39,12 +39,12 @@ type asyncCall struct {
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
-	// deadline is when a proposed write times out. It also bounds a retry.
+	// deadline is when a proposed write times out. If the write is retried, the same deadline applies.
 	deadline time.Time
 	// settled is set when a proposed write finishes or is abandoned. Whichever goroutine sets it first must answer
 	// the call.
 	settled atomic.Bool
-	// put holds the request of a Put, which saves an allocation.
+	// put stores the request if the call is a Put. This saves an allocation.
 	put pb.PutRequest
 }
 

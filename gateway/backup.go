@@ -17,10 +17,10 @@ import (
 const (
 	// backupChunk is the maximum number of file bytes in one message.
 	backupChunk = 128 << 10
-	// maxAnnouncedFiles is the maximum number of files that one message announces.
+	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how much file data is checksummed for one message. Once announce has read this many
-	// bytes, it adds no more files and sends the message.
+	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. Once the limit is
+	// reached, no more files are added to the message.
 	maxAnnouncedBytes = 64 << 20
 )
 

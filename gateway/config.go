@@ -55,8 +55,8 @@ type Config struct {
 	// channel counts as closed.
 	Serving <-chan struct{}
 
-	// RequestTimeout limits the duration of a write, except for a range delete. If the client's deadline is earlier,
-	// that deadline applies.
+	// RequestTimeout limits the duration of a write, except for a range delete or a lease revocation. If the client's
+	// deadline is earlier, that deadline applies.
 	RequestTimeout time.Duration
 	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
 	// election timeouts without a leader.

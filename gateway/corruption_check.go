@@ -16,7 +16,8 @@ const maxComparisons = 3
 // Only the leader compares. See Config.CorruptCheckTime.
 type corruptionMonitor struct{ *serviceBase }
 
-// run compares the members until ctx ends. compacted is the compacted revision at the server's start.
+// run periodically compares the members' data until ctx ends. The last argument is the store's compacted revision when
+// the server started.
 func (m corruptionMonitor) run(ctx context.Context, compacted int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -12,9 +12,8 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errTooLargeForAsync means that a request is larger than maxAsyncBytes, and the decoders in this file do not support
-// it. Falling back to the protobuf decoder would copy the large request, and so delay the goroutine that reads the
-// connection.
+// errTooLargeForAsync means that a request needs the generic protobuf decoder, but is larger than maxAsyncBytes. That
+// decoder would copy the whole request, and so delay the goroutine that reads the connection.
 var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
 
 // The decode functions below do not copy: the keys and values of the decoded request point into the input. They reject

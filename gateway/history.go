@@ -125,7 +125,8 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}
 	return s.history.readVersions(ctx, &req, func(h *historypb.Head) error {
 		if s.users.PredatesUsers(by) {
-			return rpctypes.ErrGRPCPermissionDenied // Users or roles were first created during this request.
+			// The first users or roles were created during this request, so its permission check is out of date.
+			return rpctypes.ErrGRPCPermissionDenied
 		}
 		return begin(h)
 	}, emit)

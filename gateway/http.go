@@ -97,7 +97,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
 func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
-	// grpc-go's ServeHTTP skips the tap handler (Server.tap), so call the handler here.
+	// grpc-go's ServeHTTP does not run the tap handler, so call s.tap here.
 	md := metadata.MD{}
 	for name, values := range r.Header {
 		md.Set(name, values...)

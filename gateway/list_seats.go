@@ -25,14 +25,15 @@ type heldVisit struct {
 
 // leave releases the seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave starts waiting requests,
-	// and one of them may free this list's answer, which calls this method again.
+	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave starts waiting requests.
+	// One of them may free the buffers of this list's answer, and freeing them calls this method again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
 }
 
-// heldAnswer is the encoded response to a list request. The request keeps its admission seats until the response is sent.
+// heldAnswer is the encoded response to a list request. The request keeps its admission seats until the response is
+// sent.
 type heldAnswer struct {
 	heldVisit
 	buffers mem.BufferSlice

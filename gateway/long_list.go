@@ -49,8 +49,8 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.LongMessage
-	// bytesLeft counts the bytes of keys and padding that remain to be sent. The message's length has already been
-	// sent, so exactly this many must follow.
+	// bytesLeft counts the bytes of key-value pairs and padding that remain to be sent. The message's length has
+	// already been sent, so exactly this many bytes must follow.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
 	keysLeft int64
@@ -100,7 +100,7 @@ func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cp
 	return l, err
 }
 
-// begin announces the length of the answer.
+// begin starts the answer by sending its total length to the client.
 func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.end = listEnd{l.sender.header(e.Revision), e.Count > e.Keys, e.Count}
 	l.part.grow(firstPart)

@@ -46,7 +46,8 @@ func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRe
 		return nil, toGRPC(err)
 	}
 	if s.users.PredatesUsers(by) {
-		return nil, rpctypes.ErrGRPCPermissionDenied // Users or roles were first created during this request.
+		// The first users or roles were created during this request, so its permission check is out of date.
+		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
 	return found, nil
 }

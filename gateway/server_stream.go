@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is a grace period, in election timeouts. If this member has had no leader for that long, it ends
-// the open streams that require a leader. New calls that require a leader are refused at once; only open streams get a
-// grace period, because restarting them is costly.
+// leaderlessTimeouts is how many election timeouts this member may be without a leader before it ends the open streams
+// that require one. Open streams get this grace period because restarting them is costly. New calls that require a
+// leader are refused at once.
 const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. It keeps the call's state in a heap-allocated [serverStream]

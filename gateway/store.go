@@ -48,7 +48,7 @@ type Store interface {
 
 	// Revision returns the highest revision that may be shown to clients.
 	Revision() int64
-	// Closed returns the closed revision: this member can read every change up to it.
+	// Closed returns the highest revision up to which this member has applied every change.
 	Closed() int64
 	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
@@ -100,9 +100,10 @@ type Store interface {
 	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
 	// that a call of Snapshot would include.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes all changes since mark to w.
+	// WriteChanges writes to w all changes after the revision that mark identifies.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
-	// CheckMark checks that mark is a position in this cluster's history.
+	// CheckMark checks that mark identifies a revision of this cluster's current history. After a restore, an older
+	// mark might not.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error

@@ -103,8 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// from and to list the steps at which the span may start and end. From each list, the span uses the first step that
-	// the call has reached.
+	// These fields list the steps at which the span may start and end. Each list is in order of preference: the span
+	// uses the first listed step that the call has reached.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

@@ -26,7 +26,7 @@ type span struct {
 	point bool
 	// open is set if the span has no upper bound. span.end is then nil.
 	open bool
-	// owner has the same meaning as putKey.owner.
+	// owner is the index of the top-level operation that contains the delete.
 	owner int32
 }
 

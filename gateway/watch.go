@@ -21,7 +21,8 @@ const (
 	// maxWatchRequests limits a stream's backlog of unhandled requests. The server stops receiving while the backlog is
 	// full, for example if the client reads no answers.
 	maxWatchRequests = 16
-	// maxEndedIDs limits watchStream.endedIDs, which would grow forever if a client never cancelled its ended watches.
+	// maxEndedIDs limits the size of watchStream.endedIDs. That set would grow forever if a client never cancelled the
+	// watches that the server has ended.
 	maxEndedIDs = 1 << 16
 
 	// autoWatchID in a request asks the server to choose an ID.

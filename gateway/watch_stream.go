@@ -24,19 +24,20 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's stream, and ws.arrivals receives its requests without blocking. Both fields are nil if
-	// the transport does not implement AsyncReceiver. ws.underlying also becomes nil when the client half-closes the
-	// stream.
+	// underlying is the call's stream. It is nil if the transport does not implement AsyncReceiver, and after the
+	// client has half-closed the stream.
 	underlying *serverStream
-	arrivals   transport.AsyncReceiver
+	// arrivals receives the stream's requests without blocking. It is nil if the transport does not support that.
+	arrivals transport.AsyncReceiver
 	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate
 	// goroutine then receives from the stream, and passes each request or error through these channels.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
-	// corker combines the responses of one Hub.Publish into one socket write. It is nil with grpc-go.
+	// corker lets the streams of one connection share a socket write when an event wakes many of them. It is nil with
+	// grpc-go.
 	corker transport.Corker
 
-	// woken is set if handlePending may have work; see wake.
+	// woken is set by ws.wake to tell ws.handlePending that there may be work.
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
@@ -59,7 +60,7 @@ type watchStream struct {
 	message  eventsMessage
 }
 
-// wake makes serve call handlePending. Any goroutine may call it.
+// wake wakes the stream's goroutine, which then calls ws.handlePending. Any goroutine may call wake.
 func (ws *watchStream) wake() {
 	ws.woken.Store(true)
 	ws.events.Poke()
@@ -191,7 +192,7 @@ func (ws *watchStream) wait() error {
 	}
 }
 
-// deliveriesPerTick is the number of deliveries between two checks of the ticker.
+// deliveriesPerTick is how many batches of events a busy stream sends between two checks of its progress ticker.
 const deliveriesPerTick = 16
 
 // handlePending sends the periodic progress notifications if they are due. If ws.woken is set, it also handles the

@@ -109,7 +109,8 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 	}
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
-	// A range delete has no timeout here: it may run as long as the store makes progress (storage/member).
+	// Range deletes and lease revocations get no timeout here. storage/member lets them run as long as they make
+	// progress.
 	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.clock.Now()) > w.cfg.RequestTimeout) {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)

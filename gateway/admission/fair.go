@@ -16,11 +16,11 @@ const (
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
 	// requests.
 	queueLength = 128
-	// initialDurationEstimate is the starting value of fairQueues.guess.
+	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration that a queue is charged when one of its requests starts. After a
-	// stall, the estimate (fairQueues.guess) is far too high. The charge is corrected only when the request ends, so
-	// without the cap it would delay the queue's other requests until then.
+	// maxDurationEstimate caps the duration that a queue is charged in advance when one of its requests starts. After a
+	// stall, the average duration (fairQueues.guess) is far too high. An uncapped charge would then delay the queue's
+	// other requests until the request ends and the charge is corrected.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 

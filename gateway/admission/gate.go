@@ -120,8 +120,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to waitingBytes. It returns [admitted] if the request was queued, even if
-// the request must still wait for seats. Otherwise it returns the reason for the refusal.
+// enqueue queues a request, and adds its size to g.waitingBytes. If it refuses the request, it returns the reason.
+// Otherwise it returns [admitted], which here means only that the request was queued: it might not have seats yet.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -23,7 +23,7 @@ type resource struct {
 	gate *gate
 	// whole is the estimated size of a list that covers the entire resource.
 	whole estimate
-	// part predicts the size of a list that covers only part of the resource.
+	// part is the estimated size of a list that covers only part of the resource.
 	part estimate
 
 	counts [numClasses]counts

@@ -63,8 +63,8 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the store's revision at each recent tick, oldest first. Only the first sample can be as old as
-	// Config.Period.
+	// samples holds the store's revision at each recent tick, oldest first. All samples except the first are younger
+	// than Config.Period.
 	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time
@@ -103,8 +103,8 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Allow half a tick of slack. If the last compaction ran on a tick that was delivered late, slightly less than
-	// r.interval has passed when the next compaction is due.
+	// Allow half a tick of slack. If the last compaction's tick came late, the next compaction is due slightly less
+	// than r.interval later, and must not be skipped.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

@@ -92,8 +92,9 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first tries each endpoint once, on behalf of [First]. On each new connection it calls the greet callback (logIn or
-// ping), and then onConnect. It also returns the endpoints that refused a call because they are learners.
+// first makes one pass over the endpoints for [First]. On each new connection it calls the greet callback (logIn or
+// ping), and then onConnect. It returns the first connection on which both succeed, and the endpoints that refused a
+// call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,

@@ -84,7 +84,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 			}
 			_, _ = in.Write(append(message, '\n'))
 			if !streamsRequests(r) {
-				_ = in.Close() // The handler waits for the end of the body before it starts the call.
+				_ = in.Close() // End the body, because the handler starts the call only after that.
 			}
 		}
 	}()

@@ -17,8 +17,8 @@ import (
 // JSONHeader is the metadata key that marks a call that arrived as JSON.
 const JSONHeader = "grpcgateway-accept"
 
-// errWouldBlock means that a check would have to block. TryIdentify may return it. So may later checks of a Caller that
-// TryIdentify has returned.
+// errWouldBlock means that a check would have to block. Only TryIdentify, and permission checks on a Caller from
+// TryIdentify, return this error.
 var errWouldBlock = errors.New("users: the check would block")
 
 // A Caller is the sender of a request.

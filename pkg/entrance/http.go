@@ -33,7 +33,7 @@ type httpConn struct {
 	place    *list.Element
 	handlers int
 	// hijacked is set if a handler has taken over the connection. The HTTP server does not report when such a
-	// connection closes, so the connection is removed when the handler returns.
+	// connection closes, so the limiter stops counting it when the handler returns.
 	hijacked bool
 }
 

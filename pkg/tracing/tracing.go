@@ -32,9 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed mark the start and the end of a wait. Only a write that changed nothing has these steps,
-	// because it has no raft entry. It waits until raft has confirmed the sequencer's epoch, and until every change
-	// that the write saw is applied.
+	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a write has
+	// no raft entry to commit. Instead it waits until raft has confirmed that the sequencer is still in charge, and
+	// until every change that the write saw is applied.
 	Confirming
 	Confirmed
 
