@@ -180,7 +180,7 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: each bound of the interval must be "+
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the interval must start and end at "+
 			"a revision of 0 or more, or a time in 1970 or later")
 	}
 	at := member.Moment{Revision: m.GetRevision()}

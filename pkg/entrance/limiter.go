@@ -73,7 +73,7 @@ func (e *Limiter) Admit(c net.Conn) (g *Slot, ok bool) {
 	case victim != nil:
 		_ = underlying(victim.conn).Close()
 		e.dropped.Add(1)
-		e.logClosed(now, "the oldest pending connection", victim.conn)
+		e.logClosed(now, "an older connection that had not finished its handshake", victim.conn)
 	case !ok:
 		e.refused.Add(1)
 		e.logClosed(now, "the new connection", c)
