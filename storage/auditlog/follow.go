@@ -23,9 +23,9 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a message without a valid position in the audit log")
 
-// Outbox returns a new cursor, followed by the requests that come after the given cursor in this member's outbox. Other
-// members call it through [Config.Fetch] to copy the requests. The outbox holds only the requests that kube-apiserver
-// reported to this member, not those copied from other members.
+// Outbox returns the requests that come after cursor in this member's outbox, prefixed with the cursor for the next
+// call. Other members call it through [Config.Fetch] to copy the requests. The outbox holds only the requests that
+// kube-apiserver reported to this member, not those copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -73,7 +73,7 @@ func (l *Log) runFollower(ctx context.Context) {
 	}
 }
 
-// follow copies the new requests in a member's outbox.
+// follow copies the new requests from another member's outbox into this log.
 func (l *Log) follow(ctx context.Context, member uint64) error {
 	key := numberKey(tableCursors, member)
 	var cursor []byte
@@ -121,8 +121,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips the requests that are older
-// than the history that this member keeps for their keys (see Config.Horizon).
+// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips a request that predates this
+// member's history of the request's key (see Config.Horizon).
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -166,7 +166,7 @@ func (l *Log) do(fn func() error) error {
 	return l.fuse.Do(fn)
 }
 
-// Add queues r without blocking. It ignores a request that is older than the history of its key (see Config.Horizon).
+// Add queues r without blocking. It ignores r if r predates the retained history of its key (see Config.Horizon).
 func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return

@@ -91,7 +91,7 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that date from before floor, or whose age exceeds Config.CatchUp.
+// trimOutbox deletes the outbox entries that were written before the time floor, or more than Config.CatchUp ago.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))

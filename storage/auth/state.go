@@ -87,7 +87,7 @@ type account struct {
 	read, write spans
 }
 
-// Load builds a State from the rows of the table at a version. It does not retain rows.
+// Load builds a State from the rows of the auth table at the given table version. It keeps no reference to rows.
 func Load(version int64, rows map[string][]byte) (*State, error) {
 	st := &State{version: version, revision: firstRevision, users: map[string]*account{}, roles: map[string]*Role{}}
 	for key, value := range rows {

@@ -65,11 +65,11 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is when this process last found that the cluster still uses the old token format, versionShared.
-	// Such tokens are accepted for one TTL after that. The value is in Unix nanoseconds on this member's clock, or 0 if
-	// it never happened.
+	// lastSharedAt is the last time at which this process saw the cluster use the old token format, versionShared.
+	// Tokens in that format are accepted for one more TTL. The time is in Unix nanoseconds on this member's clock. It
+	// is 0 if this process never saw the old format in use.
 	lastSharedAt atomic.Int64
-	// Every issued token contains this member's ID and a processID, which is chosen at random on each start.
+	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
 	member, processID uint64
 	serial            atomic.Uint64
 	seen              tokenCache[*seenToken]
@@ -172,7 +172,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Accept these even before this member issues them: another member may switch first.
+		return true // Another member may switch to this format before this member does.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

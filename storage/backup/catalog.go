@@ -159,8 +159,8 @@ type Hole struct {
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the same [Line] has a backup after the start of the hole. Revisions from that backup on can be
-	// restored again.
+	// Bridged is true if the [Line] has a backup with a revision above From. Restores are possible again from that
+	// backup on.
 	Bridged bool
 }
 
@@ -172,8 +172,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Look only at the segments that end before the next backup's revision. A gap before a later segment is not a
-		// hole, because Prune may have removed the segments in that gap on purpose.
+		// Look only at the segments that end before the next backup's revision. Prune may have removed segments on
+		// purpose, so a gap before any later segment does not count as a hole.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

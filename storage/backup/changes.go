@@ -144,8 +144,8 @@ func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	return w.err
 }
 
-// Version adds a change, with the TTL of its lease.
-// REQUIRES: Version is called in revision order, and only after the last call of w.AddKept.
+// Version adds one version of a key to the change set, together with the TTL of its lease.
+// REQUIRES: the calls are in revision order, and come after all calls of AddKept.
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

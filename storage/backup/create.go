@@ -242,9 +242,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked checks that the files of m are safe although the lock expired while m was being written. A Prune may
-// have started in that time without seeing m. checkUnlocked returns an error if that Prune has removed a file of m, or
-// still could.
+// checkUnlocked is called if the lock expired while the manifest m was being written. A Prune may then have started
+// without seeing m. checkUnlocked returns an error if such a Prune has removed a file of m, or could still remove one.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):

@@ -74,8 +74,8 @@ type Manifest struct {
 	Increments []File `json:"increments,omitempty"`
 }
 
-// Checkpoint describes the state that is stored in a backup's files. When the backup is restored, versions
-// newer than Checkpoint.Mark are dropped.
+// Checkpoint describes the Pebble checkpoint in a backup's files. A restore drops the checkpoint's versions that are
+// newer than Mark.
 type Checkpoint struct {
 	Mark       Mark      `json:"mark"`
 	Compacted  int64     `json:"compacted"`

@@ -113,8 +113,7 @@ type lineEnd struct {
 	Point
 	// plan leads to the newest restorable point of the Line.
 	plan *Plan
-	// hole describes the missing revisions between the last restorable point and lineEnd.Point. It is nil if none are
-	// missing.
+	// hole is the range of missing revisions that keeps plan from reaching Point, or nil if plan reaches it.
 	hole *Hole
 }
 
@@ -128,9 +127,9 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e and other belong to the same cluster, and e is the older state.
+// isBehind reports whether e is an older state of the same cluster as other.
 //
-// REQUIRES: e's [Line] has a more recent backup than any in the other Line.
+// REQUIRES: the newest backup of e's [Line] is more recent than the newest backup of the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// Restoring a cluster lowers its revision, so a lower revision alone does not show that e is older. Its time must
 	// be earlier too.

@@ -169,7 +169,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Increments are applied in full and in order, so older fallback leases are not needed.
+		// Forget the leases of earlier change sets. Increments are applied in full and in order, so the restore does
+		// not need to fall back on those leases.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -222,8 +223,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set continues the restored state. It could instead come from another cluster history that
-	// has the same revision numbers. In that case its checksum for from.Revision differs from from.Sum (see [Mark]).
+	// Check that the change set continues the restored state: its checksum for from.Revision must equal from.Sum. The
+	// revision number is not enough, because another history of the cluster may reuse it (see [Mark]).
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -56,7 +56,7 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 }
 
-// addFallback adds a lease to s.fallback, unless the lease is revoked.
+// addFallback adds l to s.fallback, unless l has no ID or records a revocation.
 func (s *leaseSet) addFallback(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.fallback[l.ID] = l

@@ -78,9 +78,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Every segment that is newer than windowStart must stay restorable, and a restore starts from a backup of the
-		// segment's own [Line]. So if l has such segments but does not contain windowStart, keep l's last backup before
-		// windowStart.
+		// All changes since the backup windowStart must stay restorable, including those of other lines. A segment can
+		// be applied only to a backup of its own [Line]. So if another line has segments that are newer than
+		// windowStart, keep that line's last backup before windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

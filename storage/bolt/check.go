@@ -72,8 +72,7 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take marks a page and its overflow pages as seen, and returns their content, possibly without the unused bytes at the
-// end.
+// take marks a page and its overflow pages as seen, and returns their content. Unused bytes at the end may be omitted.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)

@@ -129,7 +129,7 @@ type Group struct {
 	Applied mvcc.Applied
 	// The revisions in [Compacted, Revision] can be read.
 	Revision, Compacted int64
-	// Begun is set if the log was ever written.
+	// Begun is set if anything was ever written to the group's raft log.
 	Begun bool
 	// The log holds the entries [First, Last], and may be empty.
 	First, Last uint64

@@ -14,7 +14,8 @@ import (
 
 // Damage is an inconsistency in a data directory.
 type Damage struct {
-	// Group is the name of the damaged group, or empty if the damage is not specific to one.
+	// Group names the damaged group. It is empty if the damage is not specific to a group. The field What describes the
+	// damage.
 	Group, What string
 }
 

@@ -87,7 +87,7 @@ type Lessor struct {
 	// held.
 	mu      sync.RWMutex
 	primary bool
-	// paused is set while no lease may expire.
+	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
 	paused bool
 	leases map[int64]*lease
 	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
@@ -206,9 +206,9 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary, and resets each lease's remaining time. The new time is extension plus
-// the time left at the lease's last checkpoint, or extension plus the full TTL if there is no checkpoint. If
-// leases would then expire faster than MaxExpiriesPerSecond, Promote delays some of them further.
+// Promote makes this member the primary, and restarts the countdown of every lease. A lease gets the time that it had
+// left at its last checkpoint, or its full TTL if it has no checkpoint. Promote adds extension to that time. If leases
+// would then expire faster than MaxExpiriesPerSecond, Promote delays some of them further.
 //
 // REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be
 // applied after Promote.

@@ -377,7 +377,7 @@ func (c *Incoming) answer(reply []byte, err error) record {
 	return f.record(c.id)
 }
 
-// answer sends the answers to active calls.
+// answer queues the answers for sending, and removes their calls from s.active.
 func (s *inbound) answer(answers []record) {
 	s.mu.Lock()
 	for i := range answers {
@@ -408,8 +408,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken stops counting calls against Config.MaxCalls once their answers have left the outbox. The writer calls
-// it with each batch of records that it has taken.
+// repliesTaken is called by the writer with each batch that it takes from the outbox. The calls that the batch answers
+// no longer count against Config.MaxCalls.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

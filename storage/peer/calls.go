@@ -23,8 +23,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish completes the call. If the call is synchronous, finish wakes its caller and returns the slice unchanged.
-// Otherwise it appends the call to the slice and returns the result.
+// finish completes c. If c is synchronous, finish wakes its caller. If c is asynchronous, finish appends it to the
+// given slice. In both cases it returns the slice.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)
@@ -96,7 +96,7 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	return c
 }
 
-// find returns the ids of the calls with a matching method.
+// find returns the IDs of the calls whose method satisfies matches.
 func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,7 +199,7 @@ func (s *outbound) retract(id uint64, c *pendingCall) error {
 	return ErrUnknown
 }
 
-// abandon fails the calls with a matching method.
+// abandon fails each pending call whose method satisfies matches.
 func (s *outbound) abandon(matches func(method byte) bool) {
 	var finished []*AsyncCall
 	for _, id := range s.calls.find(matches) {

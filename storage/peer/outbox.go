@@ -242,8 +242,8 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty, so every [notice] was due, and takeNoticeLocked has left none behind. Nothing remains to
-		// be sent.
+		// Nothing remains to be sent. No [notice] is waiting either: with an empty queue all notices are due, so
+		// takeNoticeLocked has removed them.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

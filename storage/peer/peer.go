@@ -133,9 +133,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time at which Handler.Lost may be called. It is set when a callback connection
-		// (callback.go) breaks, to give the peer time to dial us again. We could not dial that peer even while it was
-		// up, so a refused connection does not prove that it is down.
+		// graceDeadline delays Handler.Lost after a callback connection (callback.go) breaks, so that the peer has time
+		// to dial us again. A callback means that we could not dial the peer even while it was up. So a refused
+		// connection does not prove that the peer is down.
 		graceDeadline time.Time
 	)
 	for {
@@ -180,8 +180,8 @@ func (p *peer) sleep(d time.Duration) bool {
 	case <-p.kicks:
 	default:
 	}
-	// Wait for the minimum pause even if peer.kick is called. Every failed connection may cause such a call, which
-	// would otherwise lead to a tight redial loop.
+	// Always wait for the minimum pause. Each failed connection may trigger peer.kick, so ending the pause at once
+	// could cause a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()

@@ -30,7 +30,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// For a keys-only range, Extent.Bytes may also include the omitted values.
+	// Extent.Bytes is an upper bound on the size, and must be close to it. A keys-only range is exempt from the second
+	// rule, because its Extent.Bytes may include the omitted values.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

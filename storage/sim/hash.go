@@ -41,8 +41,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash covers a compacted change only if the change is still its key's current version at the
-	// anchor revision.
+	// As in etcd, the hash includes a compacted change only if that change is its key's current version at one
+	// particular revision, called the anchor.
 	//
 	// The anchor is normally the requested revision. If the store is empty at that revision, the anchor is the
 	// compacted revision.

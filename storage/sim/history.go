@@ -180,7 +180,8 @@ func (h *History) stream() error {
 	return differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr))
 }
 
-// pages lists a span page by page, at the revision of the first page.
+// pages reads a key range page by page, and compares each page with the model. All pages are read at the revision of
+// the first page.
 func (h *History) pages() error {
 	r := &evaluate.Range{Limit: 1 + h.rng.Int64N(3), Revision: h.Generator.Revision(h.Model), KeysOnly: h.rng.IntN(2) == 0}
 	r.Key, r.End = h.Generator.Span()

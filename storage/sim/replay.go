@@ -89,8 +89,8 @@ type Replay struct {
 	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
 	// have seen the lost change.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. If an unanswered call made this compaction, other calls may
-	// have seen it.
+	// Compacted is the store's compacted revision, or 0. The Compact call that set it may have gone unanswered. Other
+	// calls may still have seen its effect.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -106,7 +106,7 @@ type Replay struct {
 	unansweredCompact *Call
 }
 
-// compaction records a compacted revision and how long it was in force.
+// compaction records a compacted revision, and the time until which it was the latest one.
 type compaction struct {
 	revision int64
 	// supersededAt is the logical time at which the next compaction was acknowledged.

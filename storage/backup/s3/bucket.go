@@ -132,7 +132,8 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 
 var errSilent = errors.New("the bucket has stopped responding")
 
-// cancelWhenSilent cancels ctx when the returned timer fires. The caller resets the timer on each response.
+// cancelWhenSilent starts and returns a timer that cancels ctx when it fires. The caller resets the timer whenever the
+// bucket responds.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {
