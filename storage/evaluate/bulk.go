@@ -31,8 +31,8 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// Selected holds the number of keys, and the revision at which they were counted. Selected.At is 0 until they have
-	// been counted.
+	// The embedded mvcc.Selected holds the number of keys, and the revision at which they were counted. That revision
+	// (field At) is 0 until the keys have been counted.
 	mvcc.Selected
 	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int

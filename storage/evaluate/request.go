@@ -110,8 +110,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	case res.Revision == assumed:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report r.main - 1. A write in another group may have
-		// taken that revision. Reporting it is still safe: once clients can see r.main, they can see all earlier
+		// This op ran before the transaction's first change, so report revision r.main-1. That revision may belong to a
+		// write in another group. It is still safe to report: once clients can see r.main, they can see all earlier
 		// revisions.
 		res.Revision = r.main - 1
 	}

@@ -210,8 +210,8 @@ func (r *request) checkRange(g *Range) error {
 	// A read at an explicit revision sees only applied changes. So it must wait if a change at or below that revision
 	// is still in flight.
 	//
-	// Only this stage can have such a change. The read's revision is at most r.head, and the changes in flight in any
-	// other [Evaluator] or [MultiGroup] are above r.head.
+	// It is enough to check this evaluator's own changes. No other [Evaluator] or [MultiGroup] can have changes in
+	// flight in the groups that the request reads.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

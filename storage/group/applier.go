@@ -42,8 +42,8 @@ type task struct {
 	snapshot *Incoming
 }
 
-// appliedEntry identifies a log entry that took effect. Duplicates, entries that are out of order, and entries of an
-// ended epoch take no effect (see [applier.add]).
+// appliedEntry identifies a log entry that took effect. An entry has no effect if it is a duplicate, is out of order,
+// or belongs to an ended epoch (see [applier.add]).
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {

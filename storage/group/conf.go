@@ -210,11 +210,12 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 
 // isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter.
 //
-// If so, this replica votes for that member without comparing logs. This is safe, because the member has all of this
-// replica's committed entries on disk.
+// If so, this replica votes for the remaining voter without comparing logs. This is safe, because that voter has all of
+// this replica's committed entries on disk.
 //
-// The member needs the vote until it learns that the removal is committed. A removed replica never campaigns, so
-// without the vote the group would stay leaderless forever (testdata/last-voter.txt).
+// Until the remaining voter learns that the removal is committed, it needs this replica's vote to win an election. A
+// removed replica never campaigns, so without that vote the group would stay leaderless forever
+// (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {

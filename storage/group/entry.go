@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. It takes at most one byte from each 8-byte word, so it
-	// needs an input of at least worthSampling bytes.
+	// sampled is the number of bytes that looksRandom examines. The function takes at most one byte from each 8-byte
+	// word, so its input must have at least worthSampling bytes.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

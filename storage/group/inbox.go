@@ -32,15 +32,16 @@ func (l *inputs) reset() {
 type appliedNote struct {
 	// response is the message that tells raft that the entries are applied, or nil.
 	response *raftpb.Message
-	// epoch is the epoch of the batch's local entries. An entry is local if this member proposed it, and it was still
-	// in the [inflightQueue] when it was applied.
+	// epoch is the epoch of the batch's own entries: those that this member proposed and that were still in flight (see
+	// [inflightQueue]).
 	epoch uint64
 	// own counts the entries in the batch that this member proposed and that were still in flight.
 	own int
 	// evaluated counts the entries in the batch that this member's evaluator produced and that were still in flight. A
 	// split entry counts once, in the batch that has its last piece.
 	evaluated int
-	// calls holds the callbacks of the batch's local entries. The loop runs them if the epoch is still current.
+	// calls holds the callbacks of the batch's entries that this member proposed. The loop runs them if the epoch is
+	// still current.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
 	// sequencer's epoch. After it, the group drops entries of earlier epochs.

@@ -128,8 +128,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// The hard state's term must be at least the term of the entry just before the log's first. Raise it here, because
-	// raft assumes that this term is already stored, and never asks to write it.
+	// The hard state's term must be at least the term of the entry that precedes the log's first entry. Raise it here,
+	// because raft assumes that this term is already stored, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}

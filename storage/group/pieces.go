@@ -51,7 +51,7 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed limits how many keys a request deletes one by one, which takes some tens of milliseconds at the limit. A
+// maxListed limits how many keys a request deletes one by one. Deleting that many takes some tens of milliseconds. A
 // request with more keys deletes them in bulk (see [evaluate.Limits.Listed]).
 const maxListed = 2048
 

@@ -11,7 +11,7 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the size from which an entry is proposed as a placeholder, while its data waits in Group.lent.
+	// worthLending is the minimum size of an entry that is proposed to raft as a short placeholder, to avoid a copy.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. No real entry begins with this byte. The rest of the placeholder
 	// is an index into Group.lent, which holds the entry's real data.

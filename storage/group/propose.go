@@ -30,7 +30,7 @@ type seqState struct {
 	drain bool
 	// lead and term are raft's leader and term at the time when the entries in flight were last proposed.
 	lead, term uint64
-	// quiet counts the ticks that have passed without any entry in flight being applied.
+	// quiet counts the ticks for which the entries in flight have made no progress (see quietTicks).
 	quiet int
 	// dropped is set if raft has dropped a proposal that must be repeated.
 	dropped bool
@@ -152,9 +152,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if a new leader appended the entry. A new leader's commit index can be out of date until it
-			// commits an entry of its own term, so the members may have stored an index that is too low. Only the
-			// leader of appliedTerm is known to have committed such an entry.
+			// Try again if the entry was appended in a term other than appliedTerm. A new leader's commit index can be
+			// out of date until it commits an entry of its own term, so the members may have stored an index that is
+			// too low. The leader of appliedTerm is safe, because an entry of its term was already applied.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return

@@ -162,7 +162,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Stop at the next snapshot, because raft requires the writes to be done in order.
 		if next.Snapshot != nil {
-			return // The append in next is written once its snapshot is restored.
+			return // Group.restored writes this message once its snapshot is restored.
 		}
 		g.log(next)
 	}

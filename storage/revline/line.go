@@ -221,7 +221,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// BeginMultiGroup sets the groups that subsequent multi-group requests may change.
+// BeginMultiGroup sets the groups in which the revisions of multi-group requests count as not yet applied. The setting
+// covers both outstanding and subsequent requests.
 func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -92,7 +92,7 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 }
 
 // WhenSettled calls fn once the given groups have applied all their changes at or below revision. fn receives the
-// [Point] at which to serve a read. If this member's given epoch ends first, fn receives ErrEpochEnded.
+// [Point] at which to serve a read. If the given epoch ends first, fn receives ErrEpochEnded.
 func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
 	l.when(func(w *waiter) bool {

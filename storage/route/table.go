@@ -42,7 +42,7 @@ type Table struct {
 // routed is a group with the keys that it owns.
 type routed struct {
 	Group
-	// names lists what the group owns. An entry that ends in a slash is a key prefix. Any other entry is a single key.
+	// names lists the group's keys and key prefixes. A name that ends in a slash is a prefix.
 	names []string
 }
 

@@ -21,8 +21,8 @@ const maxTextBytes = 32 << 10
 //	|                     core, always
 //	informational: no key depends on it
 //
-// Keys are sorted by bytes. A table without routes is "core=1". Each table has exactly one text. It
-// is part of the file format, and should not be changed.
+// Keys are sorted by bytes. A table without routes is "core=1". Each table has exactly one text form. This form is part
+// of the file format, and should not be changed.
 const (
 	prefixField = "etcd-prefix="
 	coreField   = CoreName + "=1"

@@ -26,12 +26,14 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in any state or log.
 	NewestEpoch uint64
-	// MissingDecision is the ID of the first decision that is missing from core's log although another group has its
-	// completion, or 0 if there is none. The ID is an index in core's log. The entries that this log has at or after
-	// that index were never committed.
+	// MissingDecision is the ID of the first decision (a multi-group change) that core's log lacks, although another
+	// group has logged or applied its part. It is 0 if there is none.
+	//
+	// A decision's ID is its index in core's log. If MissingDecision is not 0, the local entries of core's log from
+	// that index on were never committed.
 	MissingDecision uint64
-	// Unverified is set if FindAbandoned could not check whether a group has applied its part of a decision in core's
-	// log, because the group has compacted those revisions. That decision might be abandoned.
+	// Unverified is set if a decision in core's log might be abandoned, but FindAbandoned could not tell. The check
+	// needs revisions that another group has already compacted.
 	Unverified bool
 }
 
@@ -79,8 +81,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's log is abandoned from this index on, so it also lacks any completed decision at or after the index. The
-	// earlier checks can miss that, because the next epoch may have logged an equal decision at the same index.
+	// Core's entries from index first on are abandoned. If a group has completed a decision with such an index, core's
+	// log lacks the real decision. The earlier checks can miss this case, because the real decision may have the same
+	// index and effects as the abandoned entry.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -146,7 +149,8 @@ func (s *survey) noteMismatch(id uint64) {
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	if matches && applied.Epoch > part.epoch { // Only a newer epoch reuses an index.
+	// A newer epoch may have logged a different decision at the same index, so compare the effects too.
+	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
 	switch {
@@ -234,7 +238,9 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
 	// A new epoch first completes all committed changes, and then hands out higher revisions. So w was not committed if
-	// a newer epoch has written without completing w, or at a revision that is not above all of w's.
+	// a newer epoch has logged a write that either:
+	//   - has a revision at or below w's highest revision, or
+	//   - is in another group that w changes, and is not preceded by that group's part of w.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index
@@ -242,8 +248,8 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 			return true, nil
 		}
 	}
-	// A group applies revisions in increasing order. Suppose that w's group must apply its part of core's last decision
-	// after w. Then w cannot have been committed unless all its revisions are below that part's.
+	// A group applies revisions in increasing order. If w precedes its group's part of core's last decision, all of w's
+	// revisions must be lower than that part's. If they are not, w was never committed.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
@@ -271,7 +277,7 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		return false, nil
 	case isPart && applied.Completed >= w.index: // The group may have applied its part of w.
 		return false, nil
-	case len(part) > 0 && applied.Revision >= part[0]: // The group has reached its first revision in w without applying its part of w.
+	case len(part) > 0 && applied.Revision >= part[0]: // The group has skipped its part of w.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

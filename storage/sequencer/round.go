@@ -336,8 +336,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Core has applied the round, but the round's other groups have not. Tell the [revline.Line] to keep waiting for
-	// them.
+	// Core has applied its part of the round. Tell the [revline.Line] that the round's revisions are now outstanding
+	// only in the other groups.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

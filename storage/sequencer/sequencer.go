@@ -15,7 +15,7 @@ import (
 // Config configures a Sequencer. All fields are required unless noted.
 type Config struct {
 	Line *revline.Line
-	// Core is core's state.
+	// Core is the applied state of the core group.
 	Core *mvcc.Store
 	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
@@ -250,8 +250,8 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		return
 	}
 	s.counts.points.Add(1)
-	// The revision must cover every write that was acknowledged before this call. It must be read before raft is asked
-	// to confirm the epoch.
+	// Read the revision before asking raft to confirm that this member is still the sequencer. The revision must cover
+	// every write that was acknowledged before this call.
 	revision := s.cfg.Line.Present()
 	s.groups[0].ConfirmLeadership(func(err error) {
 		if err != nil {
