@@ -192,9 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. The event shows no
-	// request body, but the audit policy might omit bodies. If the event has a response body, the policy does record
-	// bodies, and so the request really had none.
+	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. This event has no
+	// request body, but the audit policy may have omitted it. A response body proves that the policy records bodies,
+	// and therefore that the request had none.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

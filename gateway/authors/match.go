@@ -246,8 +246,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// The current or the previous version is missing or unreadable. So we cannot tell whether this change set
-		// deletionTimestamp.
+		// We cannot tell whether this change set deletionTimestamp, because the current or the previous version is
+		// missing or unreadable.
 		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects

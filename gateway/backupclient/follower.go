@@ -200,9 +200,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. To estimate its age, take the time
-		// between it and the previous backup p. Then add 1.5 intervals: one for the time since p, and a half for
-		// jitter.
+		// Take a full backup if the last full backup is older than FullEvery. Estimate its age as the time from it to
+		// the previous backup p, plus 1.5 backup intervals. One interval stands for the time since p, and the half
+		// allows for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -76,8 +76,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 
 // askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails.
 //
-// HashKV depends on the last compaction. If the hash is based on an earlier compaction than the backup is, a restore
-// could not reproduce the hash, so askHash returns nil then too.
+// It also returns nil if the hash's compacted revision is lower than the backup's. HashKV depends on the compacted
+// revision, so a restore could not reproduce such a hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash

@@ -28,8 +28,8 @@ const (
 	lastSegmentAttempts = 3
 	// logInterval is the time between two log lines about segments that keep failing.
 	logInterval = time.Minute
-	// stepsPerCheck is the number of segmenter steps between two calls of checkLine, which checks that the segments
-	// still have a base backup.
+	// stepsPerCheck is how many times segmenter.step runs between two checks that the segments still have a base backup
+	// (see checkLine).
 	stepsPerCheck = 30
 )
 

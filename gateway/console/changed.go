@@ -39,8 +39,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To hold the user's input. The first selects objects or keys (see scopeOf), or all objects if it is
-	// empty. The other two give the period.
+	// Of, From and To hold the user's input. From and To give the period. The Of field selects objects or keys (see
+	// scopeOf); if it is empty, all objects are selected.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -309,7 +309,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next page start at nextRev. newestRev is the revision at which this page starts.
+// continueAt makes the next, older page start at revision nextRev. newestRev is the revision at which the current page
+// starts.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
 		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of

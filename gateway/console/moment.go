@@ -44,8 +44,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now". Do not use it for the start of a period,
-// where the zero Moment means the beginning of the history; use [console.parseStart] instead.
+// momentOf parses a time or a revision. It returns the zero Moment for "now". For the start of a period, use
+// [console.parseStart] instead, because a zero start means the beginning of the history.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -69,7 +69,7 @@ type pageMoment struct {
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
 	// gave a time.
 	Revision, Millis int64
-	// Lacks is set if the shown moment is older than the history. Since records where the history begins.
+	// Lacks is set if the page shows a moment before the start of the history. The Since field records that start.
 	Lacks bool
 	Since *historypb.Head
 	// Action is the URL path of the link that leads back to the present. Fields holds the link's parameters.

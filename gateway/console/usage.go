@@ -201,8 +201,8 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	return title, p, nil
 }
 
-// plot draws the numbers as an SVG path. The points are one unit apart, and fit into a height of 32 units.
-// plot also returns the largest number.
+// plot returns an SVG path for a line chart of the numbers, and the largest number. The points are one unit apart
+// horizontally, and the chart is 32 units high.
 func plot(all []int64) (path string, most int64) {
 	most = slices.Max(all)
 	var b strings.Builder

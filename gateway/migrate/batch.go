@@ -28,9 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is a margin used in the error message for errTooLarge. If revision r deletes too many keys for
-	// one batch, the message tells the user to compact the source at r+spreadRevisions. That creates a [gap], and the
-	// migration can spread the deletions over the gap's revisions.
+	// spreadRevisions is used in the advice that comes with errTooLarge. If revision r deletes too many keys for one
+	// batch, the user is told to compact the source at r+spreadRevisions. The compacted revisions then form a [gap],
+	// and the migration can spread the deletions over them.
 	spreadRevisions = 100
 )
 
@@ -167,8 +167,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch if its lease grants and revocations fill one message. They cannot be spread over several
-// messages, because only the first message of a batch can carry them.
+// flushLeases sends the batch once its lease grants and revocations fill one message. Only the first message of a batch
+// can carry grants and revocations, so they must fit into that message.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -186,8 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// Revisions in a [gap] are incomplete, and only compacted revisions are allowed to be incomplete. So compact the
-	// destination up to the last added revision, but not beyond the end of the gap.
+	// The revisions in a [gap] lack some of the source's changes, which is allowed only for compacted revisions. So
+	// compact the destination up to the last added revision, but not beyond the end of the gap.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

@@ -90,9 +90,9 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls the callback with each member of the source in turn, until one call succeeds. It tries each member
-// only once, because the operator may have shut the source down permanently. Pass the migration's final revision; it is
-// used only in the error message.
+// checkSource calls the check function with each member of the source in turn, until one call succeeds. It tries each
+// member only once, because the operator may have shut the source down permanently. The revision argument is the
+// migration's final revision, and appears only in the error message.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)

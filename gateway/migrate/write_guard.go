@@ -23,7 +23,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check advances g.head to the source's current revision. It fails if a client has written since the first check.
+// check advances g.head to the source's current revision. Unless g.force is set, it fails if a client has written to
+// the source since the first check.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)

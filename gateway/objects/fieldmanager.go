@@ -60,9 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Drop the managedFields entries that predate the cutoff computed above. They come from earlier writes, because
-	// every write updates the timestamp of its manager's entry. The exception is a write to the scale subresource,
-	// which sets no timestamp. So keep the entries that have none.
+	// Drop the managedFields entries that predate the cutoff computed above. They come from earlier writes, because a
+	// write updates the timestamp of its manager's entry. Keep entries without a timestamp, because a write to the
+	// scale subresource sets none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

@@ -52,8 +52,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn for each value of a Secret that must be hidden. The argument comes from secretFields, and fn
-// receives the index of the map and the value's name in that map.
+// forEachHidden calls fn for each value of a Secret that must be hidden. Pass it the three maps that secretFields
+// returns. fn receives the index of a map, and the value's key in that map.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {

@@ -65,8 +65,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request came through a kube-apiserver, but was not authenticated as such. Either this member does not
-		// trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: a
+		// The request claims to come through a kube-apiserver, but this member could not verify that. Either it does
+		// not trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: a
 		// kube-apiserver's users have no rights in the store.
 		return nil, false, nil
 	}

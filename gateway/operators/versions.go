@@ -197,7 +197,7 @@ type continueToken struct {
 	From int64  `json:"from"`
 	To   int64  `json:"to"`
 	Key  []byte `json:"key"`
-	// Revision is the last revision of Key that was read.
+	// Revision is the revision of the last version that the previous page read. Key is that version's key.
 	Revision int64 `json:"revision"`
 }
 
@@ -354,8 +354,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If h.Partly is set, the history does not cover this key's resource, and h.Since applies only to that
-			// resource. A query over all resources must not report that value.
+			// If h.Partly is set, the history does not cover this key's resource. h.Since then applies only to that
+			// resource, so a query over all resources must not report it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -36,7 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits the match counts in a response: it lists at most this many resources and this many namespaces.
+	// maxShares is the maximum number of resources, and of namespaces, for which a response gives a match count.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
