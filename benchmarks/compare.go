@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// runCompare starts all servers, and runs each load against them. A shared machine's speed changes from second to
-// second, so long turns cannot be compared to within a few percent. runCompare therefore loads the servers at the same
-// time, or in quick succession (see [schedule]).
+// runCompare starts all servers, and runs each load against them. It loads the servers at the same time, or in quick
+// succession (see [schedule]). A shared machine's speed changes from second to second, so long runs, one after the
+// other, could not reveal a difference of a few percent.
 func runCompare(ctx context.Context, turns []*turn) (err error) {
 	p := turns[0].plan
 	var servers []contender
@@ -61,7 +61,7 @@ func schedule[S any](servers []S, rounds int) (steps [][]S) {
 	return steps
 }
 
-// rotated returns a copy of servers, rotated left by n. Rotation keeps the order of the servers from biasing a median.
+// rotated returns a copy of servers, rotated left by n. Callers vary n, so that no server is always measured first.
 func rotated[S any](servers []S, n int) []S {
 	first := n % len(servers)
 	return slices.Concat(servers[first:], servers[:first])

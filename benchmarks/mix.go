@@ -81,9 +81,9 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest returns the largest n for which ok(n) is true, or 0 if ok(first) is false. It doubles n until ok(n) is false,
-// and then bisects. Its parameters are the starting value of n, the upper limit of n, and the number of bisection
-// steps.
+// largest searches for the largest n for which ok(n) is true. It starts at n = first, and doubles n until ok(n) is
+// false or n exceeds the limit given by most. If ok(n) was false, it then bisects for the given number of steps. It
+// returns 0 if ok(first) is false.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {

@@ -38,7 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how often the mode "compare" loads each server alone in one turn. 0 loads all servers at once.
+	// rounds is how many times the mode "compare" measures each server by itself, for each load in a turn. If rounds is
+	// 0, all servers are measured at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".

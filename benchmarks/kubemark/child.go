@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// Reads the resource usage of the child's most recently started process.
+	// This field reports the resource usage of the process that was started last.
 	use *process.Server
 }
 

@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// The step's failure count is a difference of two totals. Subtract the total from before the step here;
-	// settleFailures adds the total from after it.
+	// Store the negated number of calls that failed before this step. settleFailures later adds the new total, which
+	// leaves the number of failures since the step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

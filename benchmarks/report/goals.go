@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself instead of a ratio.
 	Absolute bool
-	// Against selects the baseline for the ratio. It names another row, and the baseline is Peer's own result in that
-	// row. If Against is empty, the baseline is the result of the last server (record.File.Last) in the same row.
+	// Against selects the baseline for the ratio. If it names a row, the baseline is the same server's result in that
+	// row. If it is empty, the baseline is the result of the last server (record.File.Last) in the goal's own row.
 	Against string
 }
 

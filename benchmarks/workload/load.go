@@ -83,8 +83,8 @@ func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 // Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources is the number of resources. Resource(i) returns the name of each. If the number is 0, all keys share
-	// the default resource.
+	// Resources is the number of resources, which are named Resource(0), Resource(1) and so on. If it is 0, all keys
+	// share the default resource.
 	Resources int
 }
 

@@ -54,8 +54,8 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, with one exception: a gap that no period follows
-	// in the same [backup.Line].
+	// To is the end of the period or gap. This point can be restored, unless it ends a gap that comes last in its
+	// [backup.Line].
 	To backup.Point `json:"to"`
 }
 

@@ -12,8 +12,7 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom allowed. If the store is small, this headroom makes up much of the process's
-	// memory.
+	// minHeadroom is the smallest headroom allowed. It accounts for much of the process's memory if the store is small.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8

@@ -170,7 +170,7 @@ func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Cha
 			key = string(v.Key)
 			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= a.head.From}
 			if v.Revision <= a.head.From {
-				c.Was = append([]byte{}, v.Value...) // An empty value must be stored as a non-nil slice.
+				c.Was = append([]byte{}, v.Value...) // Never nil, because nil means that the value is unknown.
 			}
 		}
 		if c.Deleted = v.Deleted; v.Deleted {

@@ -384,7 +384,7 @@ func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error 
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.hasCRD = true // CRDs cannot be read, so assume that the name is plural.group.
+		t.hasCRD = true // The user cannot read CRDs, so assume that t.resource has the form plural.group.
 		return nil
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)

@@ -145,8 +145,8 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Recognize the built-in "msg" attribute by its empty value, so that a caller's own "msg" attribute is
-				// kept. The value is empty because textLogHandler.Handle passes a record without a message. That record
+				// Drop "msg" only if its value is empty, so that a caller's own "msg" attribute is kept. The built-in
+				// "msg" is always empty, because textLogHandler.Handle passes a record without a message. The record
 				// has no time either, so there is no "time" attribute to drop.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// It is not an error if the reader of the output has gone away (EPIPE). But err could also be an EPIPE from a
-	// connection to a server. So check flushErr: Flush fails if any write to the output has failed.
+	// Ignore EPIPE if it means that the reader of the output has gone away. An EPIPE in err could also come from a
+	// connection to a server, so decide by flushErr. Flush fails if any write to the output has failed.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -34,9 +34,9 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake keeps the Go runtime's monitor thread (sysmon) from going to sleep. This saves CPU, because
-// sysmon polls only every 10 ms once it has been awake for a while. If it went to sleep, the next sync of the raft log
-// would wake it, and it would then poll every 20 µs. See package sysmon.
+// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake. After each wake-up, sysmon
+// polls every 20 µs, and only later slows down to every 10 ms. If sysmon went to sleep, the next sync of the raft log
+// would wake it and restart the fast polling. See package sysmon.
 func (j *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		j.background.Go(func() { sysmon.KeepAwake(j.lifetime, j.env.Clock, j.member.Revision) })
@@ -64,8 +64,8 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide the memory limit among the caches, the memtables and the heap. A limit of 2 GiB or more does
-// not lower the default of any memory flag.
+// These constants divide the memory limit among the caches, the memtables and the heap. If the limit is 2 GiB or more,
+// all memory flags keep their usual defaults.
 const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8

@@ -173,9 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag adds "client-" to name if o holds the client flags, and returns name unchanged if o holds the peer flags. The
-// flags that restrict incoming certificates are named this way: --client-crl-file, but --peer-crl-file. The caller adds
-// o.prefix.
+// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. It prepends "client-" to
+// name for the client flags only: compare --client-crl-file with --peer-crl-file.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -195,8 +194,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Without a CA file, peer certificates are verified against the system's CAs. If --discovery-srv is also set,
-		// they must name the SRV domain instead of the peer's host, as in etcd.
+		// Without a CA file, peer certificates are verified against the system's CAs. If --discovery-srv is also set, a
+		// peer's certificate must name the SRV domain instead of the peer's host, as in etcd.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

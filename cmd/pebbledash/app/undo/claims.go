@@ -89,8 +89,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Skip a claim that is marked onDemand, unless the plan also restores its namespace or a workload that uses it.
-		// If the plan does, the claim is needed, so clear the mark.
+		// A claim that is marked onDemand is restored only if the plan also restores its namespace or a workload that
+		// uses the claim. In that case clear the mark. Otherwise skip the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -118,8 +118,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims calls guardDeletingClaim for the remaining claims that are being deleted and that the updated
-// workloads use. The plan can lack such a claim if the user has selected a workload but not its claims.
+// guardUnselectedClaims looks up the claims of the workloads that the plan updates. It calls guardDeletingClaim for
+// each claim that is being deleted and is not guarded yet. The plan can lack such a claim if the user has selected a
+// workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -207,8 +208,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume, because
 // Kubernetes cannot rebind a claim.
 //
-// A volume cannot shrink. So the size that the claim used to request is restored only if it exceeds the volume's
-// capacity. Otherwise the current request stays, and isGrowing reports whether the volume has yet to reach it.
+// A volume cannot shrink, so the claim's old size request is restored only if it exceeds the volume's capacity.
+// Otherwise the claim keeps its current request, and isGrowing reports whether the volume is still smaller than that
+// request.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

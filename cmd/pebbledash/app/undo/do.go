@@ -127,8 +127,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // fields that controllers had set for fields set by a person.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// If the object was recreated, it kept the fields that controllers had set. Collect the managedFields entries of
-	// those controllers.
+	// A recreated object includes the fields that controllers had set before its deletion. Collect the managedFields
+	// entries of those controllers.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

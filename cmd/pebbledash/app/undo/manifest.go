@@ -32,8 +32,8 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It copies additional fields into m from the
 // object's old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore a field in assignedFields only if a client chose its value. For a pod, require that a person owns the
-	// field. For a Service, any owner will do, because a value assigned by the control plane has no owner.
+	// Restore these fields only if a client chose their values. In a pod, a person must own the field. In a Service,
+	// any owner is enough, because values that the control plane assigns have no owner.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
