@@ -196,7 +196,7 @@ func (s *Server) Stop() error {
 	default:
 	}
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return errors.Join(fmt.Errorf("the server exited before it was stopped: %w; its log ends:\n%s", err, LogTail(s.log.Name())), s.log.Close())
+		return errors.Join(fmt.Errorf("the server exited unexpectedly: %w; its log ends:\n%s", err, LogTail(s.log.Name())), s.log.Close())
 	}
 	timer := time.NewTimer(stopTimeout)
 	defer timer.Stop()
