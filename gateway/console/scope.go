@@ -118,7 +118,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	paths, err := c.Resources(r.Context(), name, callerOf(r).Visible)
 	if len(paths) > 1 {
-		return "", badRequest{fmt.Errorf("several API groups have a resource %q: add the group, as in widgets.example.com", name)}
+		return "", badRequest{fmt.Errorf("several API groups have a resource named %q: add the group, as in widgets.example.com", name)}
 	}
 	if err == nil {
 		return paths[0], nil

@@ -125,7 +125,7 @@ func unframe(value []byte) ([]byte, error) {
 func inflate(rest []byte) ([]byte, error) {
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {
-		return nil, errors.New("the length of the compressed value is invalid or too large")
+		return nil, errors.New("the compressed value declares an invalid or excessive decompressed length")
 	}
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
 	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))
