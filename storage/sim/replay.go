@@ -162,7 +162,7 @@ func (r *Replay) sort() error {
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
-			return fmt.Errorf("sim: this call returned a revision before any write could have created it:\n%s", c)
+			return fmt.Errorf("sim: this call returned a revision that no write could have created yet:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue
