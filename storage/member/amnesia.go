@@ -58,8 +58,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks another member whether this member has ever served clients. If it has, this member has lost its data,
-// and confirm stops it. If confirm returns an error, the caller must ask again.
+// confirm asks a peer whether this member has ever served clients. If so, this member has lost its data, and confirm
+// stops this member. If confirm returns an error, the caller must ask again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -90,17 +90,17 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer confirms that this member is new, but the peer may have lost its data too. If it knows of a member
-		// that has served clients, it still has its data, and its confirmation is enough. Otherwise wait until this
-		// member and the confirming peers form a quorum.
+		// The peer says that this member is new, but the peer may have lost its data too. A peer that knows of a member
+		// that has served clients must still have its data, so its answer is enough. Otherwise wait until this member
+		// and the confirming peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
 		return errors.New("this member's raft log is empty, so it may have lost its data; too few peers have confirmed that it is a new member")
 	case g.unconfirmed.Load():
-		// The peer knows that this member has served clients, so this member has lost its data. The flag is checked
-		// again because another peer may have cleared it during the call.
+		// The peer knows that this member has served clients, so this member has lost its data. g.unconfirmed is
+		// checked again above, because other peers may have confirmed this member as new during the call.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

@@ -32,8 +32,8 @@ type lineage struct {
 	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if more than
-	// half of them have been removed since. That is the sign of a restart with --force-new-cluster, after which any
-	// raft group may lack changes that are older than the mark.
+	// half of them have been removed since, because that suggests a restart with --force-new-cluster. After such a
+	// restart, any raft group may lack changes from before the mark.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
 	// changes. It does not identify the cluster's history, so checkMark ignores it.

@@ -122,8 +122,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 // checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
 // cluster.
 //
-// It returns nil if the new cluster could still form. The mistake may then be in the flags of another member, and one
-// misconfigured member must not keep the others from starting.
+// It returns nil if the running cluster does not expect this member, and the new cluster could still form. The mistake
+// may then be in another member's flags, and one misconfigured member must not keep the others from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil

@@ -126,9 +126,9 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is how many times larger the log's memtable is than the state's. It applies only to raft logs that
-	// are stored in Pebble. The smaller memtable fills first, and each flush of the state truncates the log. So most
-	// log entries are deleted before they are ever flushed to a table.
+	// logMemTables is the ratio of the log's memtable size to the state's. It applies only to raft logs that are stored
+	// in Pebble. The state's memtable is smaller, so it is flushed first, and that flush truncates the log. Most log
+	// entries are thus deleted before they are ever flushed to a table.
 	logMemTables = 2
 )
 

@@ -339,11 +339,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. As long as
-		// that database exists (hasRows), raft/ is not required.
+		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows is
+		// true if that database exists, in which case raft/ may be missing.
 		//
-		// An empty log/ is usually just a mount point. It counts as the database only if state/ is empty too, because a
-		// joining member has two empty directories before its first start.
+		// An empty log/ is usually just a mount point, and not a database. The exception is a joining member before its
+		// first start, whose log/ and state/ are both empty.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -486,7 +486,8 @@ func (d *DataDir) makeDir() error {
 			return err
 		}
 	}
-	// Sync existing parents too. An earlier process may have created them and been killed before its sync.
+	// Also sync the parents that already existed. An earlier process may have created them, and been killed before it
+	// could sync them.
 	for i, parent := range parents {
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < missing || !cantSync(err)) {
 			return err
@@ -497,9 +498,9 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for a parent directory that it has not modified. It syncs such a parent only in case an
-// earlier process modified it and was killed before the sync. If this process cannot sync the directory, the earlier
-// process presumably could not modify it.
+// makeDir ignores such an error for a parent directory that it has not modified. It syncs such a parent only as a
+// precaution: an earlier process may have created a subdirectory there, and been killed before it could sync. If this
+// process cannot sync the parent, the earlier process presumably could not write to it.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)

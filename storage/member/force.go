@@ -51,9 +51,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
 			"is compacted; this member might hold only part of that transaction")
 	}
-	// Core's next raft term becomes the next sequencer epoch, which must exceed every earlier epoch. Core's term may
-	// have to be raised for that: this member may have missed an election in core, yet received entries of the
-	// resulting epoch in another group.
+	// Core's next raft term becomes the next sequencer epoch, so it must exceed every earlier epoch. Core's term is too
+	// low if this member missed an election in core, but received entries from the new sequencer in another group. In
+	// that case the term must be raised.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {

@@ -65,8 +65,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the level in the data directory. This is usually a no-op. But if this member learned the level from a
-	// lagging member when it joined, the directory may record an older one.
+	// Record the level in the data directory. This is usually a no-op. But the directory may record an older level, if
+	// a lagging member answered this member's request to join.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

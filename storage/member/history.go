@@ -114,8 +114,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision whose timestamp is after at.Time. The wanted revision is below that one,
-		// because all groups share one sequence of revisions.
+		// Find the group's first revision whose timestamp is after at.Time. All groups share one sequence of revisions,
+		// so the result must be below that revision.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -137,8 +137,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime raises h.Since, to mark the result as incomplete, if the requested start time t is before this
-// member's oldest timestamp.
+// noteUnknownTime marks the result as incomplete if the requested start time t is before this member's oldest
+// timestamp. It does so by raising h.Since.
 //
 // revisionAt cannot resolve such a time exactly. It picks the last revision before the oldest timestamp, which may have
 // been written long after t. The result then lacks the versions between t and that revision.

@@ -307,8 +307,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
 				// out, look up the key's first version after w.head.From, where the history is complete again:
 				//
-				//   - If there is none, drop v. v is in the history, so it was replaced or deleted, and that must
-				//     have happened during the gap.
+				//   - If there is none, drop v. The history holds only replaced or deleted versions, so v must have
+				//     been replaced or deleted during the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{

@@ -25,7 +25,7 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
-	// The fields changed and visible are copies of VersionsRequest.Changed and VersionsRequest.Visible.
+	// w.changed and w.visible are copies of VersionsRequest.Changed and VersionsRequest.Visible.
 	changed bool
 	visible func(key []byte) (bool, error)
 	// limit is the approximate capacity in bytes.

@@ -85,8 +85,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 
 // end records the outcome of an attempt to send a snapshot to l.
 //
-// It returns the number of consecutive failures. If this attempt succeeded, that is the number of failures just before
-// it. It also reports whether the outcome is new: a success after a failure, or an error that differs from the last.
+// failures is the number of consecutive failed attempts. After a success, it counts the failures that preceded the
+// success. The second result is true for a success after a failure, and for an error that differs from the last one.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

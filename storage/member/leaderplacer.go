@@ -86,11 +86,11 @@ func (g *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	isLost := func(id uint64) bool { return g.network.isUnreachable(id) || !r.Replicas().Has(id) }
 	leaderless := s.Leader == 0 || isLost(s.Leader)
 	if !leaderless {
-		// The group has a leader, so end any backoff from an earlier campaign. A negative tick count represents that
-		// backoff.
+		// The group has a leader, so end any backoff from an earlier campaign. During a backoff, ticksSinceMove is
+		// negative.
 		g.leader[i], g.ticksSinceMove[i] = s.Leader, max(g.ticksSinceMove[i], 0)
 	} else if last := g.leader[i]; last != 0 && isLost(last) {
-		// The leader is gone. If this member has asked it for a leadership transfer, stop waiting for that transfer.
+		// The leader is gone. Stop waiting for any leadership transfer that this member has requested from it.
 		g.leader[i], g.ticksSinceMove[i] = 0, g.cfg.ElectionTicks
 	}
 	if g.ticksSinceMove[i] < g.cfg.ElectionTicks/2 {
@@ -202,8 +202,8 @@ func (g *leaderPlacer) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (g *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// First give the other members a moment to notice that the leader is lost. Then wait one more tick for each
-	// connected voter with a lower ID (their number is rank), so that the members campaign one after another.
+	// First give the other members a moment to notice that the leader is lost. Then wait in order of rank, so that the
+	// members campaign one after another. A member's rank is the number of connected voters with a lower ID.
 	wait := g.cfg.TickInterval / 10
 	wait += time.Duration(rank) * g.cfg.TickInterval
 	term := g.backend.core.Status().Term

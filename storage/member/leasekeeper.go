@@ -222,7 +222,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 }
 
 // demote stops the expiry of leases when this member stops being the sequencer. It also cancels the pending revocations
-// of expired leases, because the next sequencer extends every lease, and clients may then renew them.
+// of expired leases. The next sequencer extends every lease, so clients may still renew the expired ones.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {

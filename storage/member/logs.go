@@ -107,7 +107,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	}
 	// Remove the copy after a failure, because the next start may need the disk space.
 	moved := false
-	defer func() { // Deferred, because a failed write may terminate the goroutine.
+	defer func() { // Use defer, because a failed write may terminate the goroutine.
 		if !moved {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}

@@ -51,7 +51,7 @@ func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval ti
 		timer.Reset(interval)
 		n, err := progress(ctx)
 		if err != nil && isFirst {
-			continue // Retry: an election may be under way, and there is still time.
+			continue // Retry: an election may be under way, and the request has not timed out yet.
 		}
 		if err != nil || n == last {
 			return

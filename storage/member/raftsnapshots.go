@@ -30,7 +30,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	l := r.laggards.begin(msg) // Keep the later log entries from being truncated, before SendSnapshot returns.
+	// Register the receiver before returning, so that the log entries after the snapshot are not truncated.
+	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
 		err := rt.streamSnapshot(ctx, r, msg, l)

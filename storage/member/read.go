@@ -140,7 +140,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			groups = groups.With(mvcc.CoreGroup) // This member lacks a compaction, which is in core's log.
+			// The sequencer knows a newer compaction. Also wait for the core group, whose log contains it.
+			groups = groups.With(mvcc.CoreGroup)
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
 		if isNew && err == nil {

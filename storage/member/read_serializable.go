@@ -27,9 +27,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Prefer the highest revision that this member may have reported to clients, so that they do not see it decrease. A
-	// former sequencer can often read at that revision without waiting, because it has applied every write that it
-	// acknowledged. Only the requested groups must have applied every change up to that revision. Other groups may lag.
+	// Prefer the highest revision that this member may have reported to clients, so that they do not see the revision
+	// decrease. The read need not wait if the requested groups have applied every change up to that revision, even if
+	// other groups lag. That is often true on a former sequencer, which has applied every write that it acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

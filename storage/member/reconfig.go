@@ -214,8 +214,8 @@ func (rc *reconfig) settle(ctx context.Context) error {
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	// Skip the extra entry in two cases:
 	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
-	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit,
-	//     and the sequencer must acknowledge the change before it loses its leadership, as etcd does.
+	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit.
+	//     Acknowledge the change now, as etcd does, before this member loses its leadership.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}

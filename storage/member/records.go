@@ -123,9 +123,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The read below may return stale rows if the core group is applying a change to the table. Stale rows do not stay
-	// in the cache: the group invalidates the table after the change, and needs rs.mu to do so. The caller holds rs.mu,
-	// so the invalidation runs after the rows are cached.
+	// The read below may return stale rows if the core group is applying a change to the table. Such rows do not stay
+	// in the cache, because the group invalidates the table after the change. The invalidation needs rs.mu, which the
+	// caller holds, so it runs only after the rows are cached.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

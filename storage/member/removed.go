@@ -33,8 +33,8 @@ func (ms *membership) load() error {
 	// Flush the state before refusing a removed member's connections, so that the removal is durable in every group.
 	// Once refused, that member stops, and can no longer help any group to commit the removal.
 	//
-	// Do not flush while a group still needs the removed member. The flush would erase the member's address from disk,
-	// and the group could not reach the member after a restart.
+	// Do not flush while a group still needs the removed member. The flush would erase that member's address from disk,
+	// so the group could not reach it after this member restarts.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -90,8 +90,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load. It may have read outdated replicas, and so might not refuse a removed member. The
-	// caller must see that outcome, so that it calls ms.load again.
+	// Wait for any running ms.load to finish. That call may have read outdated replicas, and may therefore still admit
+	// a removed member. refusesAll must then return false, so that its caller runs ms.load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()
