@@ -84,7 +84,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		// clear which one, because the peer knows of no member that has served clients. Keep asking until one of the
 		// two is part of a running cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
-			g.cfg.Logger.Warn("cannot form a cluster with a member", "peer", FormatID(other), "error", mismatch)
+			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
+				"peer", FormatID(other), "error", mismatch)
 		}
 		return mismatch
 	case !hasServed(self):
