@@ -48,8 +48,9 @@ const (
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits the number of consecutive frames that make no progress. Exceeding the limit closes the
-	// connection. The count restarts once idleTime has passed since the first of these frames.
+	// maxIdleFrames limits the number of consecutive frames that make no progress, such as SETTINGS or empty DATA
+	// frames. Exceeding the limit closes the connection. The count restarts once idleTime has passed since the first of
+	// these frames.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

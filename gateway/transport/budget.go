@@ -26,8 +26,8 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection. With a single
-// budget, one slow client would delay more of the other clients' calls.
+// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection, and separate
+// budgets reduce the number of calls that one slow client can delay.
 const (
 	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to repeat. The server
 	// queues these answers even if the budget is full. While it is full, new calls must wait.

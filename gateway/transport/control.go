@@ -122,7 +122,9 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if len(p) != 4 {
 		return errFrameSize
 	}
-	if stream > c.lastID { // The stream was never opened. Only a repeated reset counts toward maxIdleFrames.
+	if stream > c.lastID {
+		// The stream was never opened. The reset counts toward maxIdleFrames only if the client has already reset this
+		// stream or a higher one.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -132,7 +134,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // A reset of a call normally does not count toward maxIdleFrames; see freeResets.
+	if c.freeResets > 0 { // One reset per opened stream is exempt from maxIdleFrames.
 		c.freeResets--
 		return nil
 	}

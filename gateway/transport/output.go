@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the output and takes ownership of p.buffer. A piece without data sends nothing. Adding such a piece
-// only frees its buffer after the output has been written.
+// add appends p to the output and takes ownership of p.buffer. If p has no data, nothing is sent for it, but
+// p.buffer is not freed until the output has been written.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

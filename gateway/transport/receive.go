@@ -35,7 +35,7 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // The client has acked closingPing, and all streams that it opened before are now registered.
+		if c.heardClosing { // All streams that the client opened before it acked closingPing are now registered.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)

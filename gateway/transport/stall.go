@@ -11,7 +11,7 @@ const shortTimeoutDivisor = 12
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
-	streamed := 0 // unread bytes of stalled calls that no budget counts
+	streamed := 0 // unread bytes of the stalled calls that have no budget
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.unbudgetedBytesLocked()
@@ -26,7 +26,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.lineElem == nil && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
-			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch.
+			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
 		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
 			idle, crowded, code = now-s.movedAt, c.unfinished > maxIncompleteBytes/2, codeRefused
 			if idle >= uploadStallTicks {

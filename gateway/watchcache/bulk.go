@@ -93,7 +93,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close may have run before b was added, and then missed b's view.
+		b.releaseView() // Close does not release the view if it ran before b was added to h.pendingBulks.
 	default:
 	}
 	h.publishMu.Lock()

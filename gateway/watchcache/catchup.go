@@ -49,9 +49,9 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed a PrevKv that w needs for the events in s.events. It returns the
-// compacted revision if so, and 0 otherwise. In the first case the caller must end the watch as compacted, as etcd does
-// with a watch that has fallen behind a compaction.
+// lostPrevious returns the compacted revision if a compaction has removed a PrevKv that w needs for the events in
+// s.events. The caller must then end the watch as compacted, as etcd does with a watch that has fallen behind a
+// compaction. If no PrevKv is lost, lostPrevious returns 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0

@@ -3,10 +3,10 @@
 // [Stream.Next], and reads pass through [Hub.CachingReader]. storage/history keeps old versions on disk, and is
 // unrelated to the histories here.
 //
-//	applier ── Publish ──> resources           a history of events for each, and its objects
+//	applier ── Publish ──> resources           each resource's event history and objects
 //	                         v
 //	                       window              recent batches; also the queue to the hub
-//	                         │ the hub's goroutine: one pass over what is new
+//	                         │ the hub's goroutine reads each new batch once
 //	                         v
 //	                       spans               one log for all watchers of the same keys
 //	                         │ wakes the streams of idle watchers

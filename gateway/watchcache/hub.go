@@ -520,7 +520,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // Flush the events collected so far, before the bulk delete ends the spans that it overlaps.
+				break // Flush the collected events first, because endBulkLocked may end their spans.
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
@@ -559,8 +559,7 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim the logs of a few more spans than have just received events, so that trimming keeps up with appending. This
-	// frees old events soon.
+	// Free old events. Trim slightly more logs than were just appended to, so that trimming keeps up with appending.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }

@@ -39,8 +39,8 @@ const (
 	// Larger resources are read through the store's block cache, which needs less memory. Caching their objects would
 	// save a third of the CPU time of a list, but would more than double the memory use of a small store.
 	objectsShare = 8
-	// unusedAfter protects recently read resources from eviction. A load may evict a resource's objects only if the
-	// cache has served this many hits on other resources since that resource was last read.
+	// unusedAfter protects recently read resources from eviction. Loading one resource may evict the objects of
+	// another only if the cache has had this many hits since those objects were last read.
 	unusedAfter = 100
 )
 
@@ -133,9 +133,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The lookup and the maxResources check must use the same version of the map, both here and under the lock below.
-	// Otherwise another goroutine could add this resource between the two, and fill the map. getOrCreate would then
-	// return nil although the resource exists, and its history would silently miss an event.
+	// Use one version of the map for both the lookup and the maxResources check, here and under the lock below.
+	// Otherwise another goroutine could add this resource after the lookup, and so reach maxResources. getOrCreate
+	// would then return nil although the resource exists, and the resource's history would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r

@@ -29,16 +29,16 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read the whole log.
 	idle []*Watcher
-	// round counts how often takeIdleLocked has emptied sp.idle. If a watcher's own round is lower, the watcher is no
-	// longer in sp.idle.
+	// round counts how often takeIdleLocked has emptied sp.idle. A watcher whose Watcher.round is lower than this
+	// count is no longer in sp.idle.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
 	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
 	// themselves.
 	ended bool
-	// endedAt is valid once the hub has ended the span. All of the span's events up to this revision had reached its
-	// log by then. Watchers must read later events from elsewhere.
+	// endedAt is the revision up to which events had been added to the log when the hub ended the span. Watchers must
+	// read later events from elsewhere. endedAt is valid only if sp.ended is set.
 	endedAt int64
 }
 

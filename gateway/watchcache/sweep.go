@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache holds maxResources resources, so it may have ignored the events of further resources. If one of
-		// those is cached later, its history must not start before the current revision.
+		// The cache is full, so it may have ignored the events of resources that did not fit. If such a resource is
+		// cached later, its history must not start before the current revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

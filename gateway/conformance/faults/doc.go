@@ -6,9 +6,9 @@
 //	stage_test.go       rare operations: restores, membership changes, ...
 //	interruption_test.go  failures in the middle of a stage
 //	changes_test.go     members are added and removed, step by step
-//	outage_test.go      all members are then killed, and restart in another order
+//	outage_test.go      kills and restarts all members after a membership change
 //	witness_test.go     reads the members' logs and metrics
-//	session_test.go     a cluster under load: workers, watchers, the end
+//	session_test.go     one run of a cluster under load and under one kind of fault
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace for each member, and links that can be cut one way
 //	namespace_test.go   creates the network namespaces
@@ -17,19 +17,19 @@
 //	harness_test.go     tests of the network and the disks
 //	load_test.go        the load: random requests over keys of several groups
 //	client_test.go      sends one request and records its outcome
-//	watcher_test.go     watches: lasting, broken and resumed, of old revisions
+//	watcher_test.go     watches that last long, break and resume, or start at old revisions
 //	op_test.go          requests and responses
 //	recorder_test.go    all requests, with their times
 //	watchlog_test.go    a watcher's deliveries
-//	truth_test.go       the history, as a watch of all keys delivers it at the end
+//	truth_test.go       the final history, read by a watch of all keys
 //	model_test.go       the specification of the store
-//	judge_test.go       checks requests against the truth, in linear time
-//	porcupine_test.go   checks them again, by a search for an order
-//	watchjudge_test.go  checks watches against the truth
+//	judge_test.go       checks requests against the final history, in linear time
+//	porcupine_test.go   checks the requests again, by searching for a valid order
+//	watchjudge_test.go  checks watches against the final history
 //	planted_test.go     faulty histories that the checkers must reject
 //	report_test.go      the summary at the end of a run
 //
-// The benchmark of weekly work (make bench-weekly) uses the same networks and disks:
+// The benchmark of routine maintenance (make bench-weekly) uses the same networks and disks:
 //
 //	weekly_test.go       the load, and the figures
 //	chores_test.go       rolling update, drained node, replaced member, ...

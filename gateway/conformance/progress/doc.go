@@ -1,3 +1,4 @@
-// Package progress tests a feature that etcd lacks: reading a resource's root key makes the resource's watches report
-// their progress. This must work on every member, and progress must never overtake events.
+// Package progress tests a feature that etcd lacks: a read of a resource's root key, such as /registry/pods, sends
+// progress notifications to the watches of that resource. This must work on every member. A notification must never
+// arrive before an event at or below its revision.
 package progress
