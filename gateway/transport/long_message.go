@@ -126,7 +126,7 @@ func (s *Call) endedErr() error {
 // endLongLocked ends a unary call that has used SendLong.
 func (s *Call) endLongLocked(err error) {
 	if err == nil && s.longMessage.left > 0 {
-		err = status.Error(codes.Internal, "transport: the message is shorter than announced")
+		err = status.Error(codes.Internal, "transport: the message is shorter than its declared length")
 	}
 	if err != nil {
 		// The message cannot be completed, so drop its queued parts.
