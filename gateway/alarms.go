@@ -103,8 +103,8 @@ func (a *alarms) load() {
 }
 
 // suspects reports whether a CORRUPT alarm names the given member. An alarm for member 0 names all members.
-func (r *alarmSet) suspects(id uint64) bool {
-	return r.corrupt && slices.ContainsFunc(r.list, func(a alarm.Alarm) bool {
+func (s *alarmSet) suspects(id uint64) bool {
+	return s.corrupt && slices.ContainsFunc(s.list, func(a alarm.Alarm) bool {
 		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)
 	})
 }
@@ -119,9 +119,9 @@ func (a *alarms) quotaReached() bool {
 }
 
 // members returns the alarms as etcd's AlarmMember messages. Alarms that differ only in their raft group are merged.
-func (r *alarmSet) members() []*pb.AlarmMember {
+func (s *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
-	for _, a := range r.list {
+	for _, a := range s.list {
 		same := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
 		if !slices.ContainsFunc(out, same) {
 			out = append(out, &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Kind)})

@@ -100,28 +100,28 @@ func (s *guardedStream) RecvMsg(m any) error {
 }
 
 // wait runs fn, which blocks until the client reads or sends. It returns an error if fn takes too long.
-func (p *stallGuard) wait(fn func() error) error {
+func (g *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
-	start := p.monitor.clock.Now()
-	timer := p.monitor.clock.NewTimer(p.left)
+	start := g.monitor.clock.Now()
+	timer := g.monitor.clock.NewTimer(g.left)
 	defer timer.Stop()
 	// After a timeout, this goroutine stays blocked in fn. gRPC unblocks it when the handler returns.
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:
-		p.left = nextStallBudget(p.left, p.monitor.clock.Since(start))
+		g.left = nextStallBudget(g.left, g.monitor.clock.Since(start))
 		return err
 	case <-timer.C():
-		p.monitor.count(p.method)
+		g.monitor.count(g.method)
 		return errStalled
-	case <-p.stopping:
+	case <-g.stopping:
 		return rpctypes.ErrGRPCStopped
 	}
 }
 
 // waitReady waits until m can take its next part. It returns an error if the client takes too long.
-func (p *stallGuard) waitReady(m *transport.LongMessage) error {
-	return p.wait(func() error {
+func (g *stallGuard) waitReady(m *transport.LongMessage) error {
+	return g.wait(func() error {
 		m.Wait()
 		return nil
 	})

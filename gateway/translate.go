@@ -63,44 +63,44 @@ type translatedTxn struct {
 }
 
 func toTxn(r *pb.TxnRequest) *translatedTxn {
-	c := &translatedTxn{serializable: true}
-	c.txn.Compare = toCompares(r.GetCompare(), c.compares[:0])
-	c.txn.Success = c.ops(r.GetSuccess(), c.success[:0])
-	c.txn.Failure = c.ops(r.GetFailure(), c.failure[:0])
+	t := &translatedTxn{serializable: true}
+	t.txn.Compare = toCompares(r.GetCompare(), t.compares[:0])
+	t.txn.Success = t.ops(r.GetSuccess(), t.success[:0])
+	t.txn.Failure = t.ops(r.GetFailure(), t.failure[:0])
 	if len(r.GetSuccess())+len(r.GetFailure()) == 0 {
-		c.serializable = false
+		t.serializable = false
 	}
-	return c
+	return t
 }
 
-func (c *translatedTxn) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.Op {
+func (t *translatedTxn) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.Op {
 	if len(from) > cap(to) {
 		to = make([]evaluate.Op, 0, len(from))
 	}
 	for _, op := range from {
-		to = append(to, c.op(op))
+		to = append(to, t.op(op))
 	}
 	return to
 }
 
-func (c *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
+func (t *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
 		var r *evaluate.Range
-		if c.usedRanges < len(c.ranges) {
-			r = &c.ranges[c.usedRanges]
-			c.usedRanges++
+		if t.usedRanges < len(t.ranges) {
+			r = &t.ranges[t.usedRanges]
+			t.usedRanges++
 		} else {
 			r = new(evaluate.Range)
 		}
 		*r = toRange(u.RequestRange)
-		c.serializable = c.serializable && u.RequestRange.Serializable
+		t.serializable = t.serializable && u.RequestRange.Serializable
 		return r
 	case *pb.RequestOp_RequestPut:
 		var p *evaluate.Put
-		if c.usedPuts < len(c.put) {
-			p = &c.put[c.usedPuts]
-			c.usedPuts++
+		if t.usedPuts < len(t.put) {
+			p = &t.put[t.usedPuts]
+			t.usedPuts++
 		} else {
 			p = new(evaluate.Put)
 		}
@@ -108,9 +108,9 @@ func (c *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 		return p
 	case *pb.RequestOp_RequestDeleteRange:
 		var d *evaluate.DeleteRange
-		if c.usedDels < len(c.del) {
-			d = &c.del[c.usedDels]
-			c.usedDels++
+		if t.usedDels < len(t.del) {
+			d = &t.del[t.usedDels]
+			t.usedDels++
 		} else {
 			d = new(evaluate.DeleteRange)
 		}
@@ -118,11 +118,11 @@ func (c *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 		return d
 	case *pb.RequestOp_RequestTxn:
 		// As in etcd, a transaction that contains a nested transaction is always linearizable.
-		c.serializable = false
+		t.serializable = false
 		return &evaluate.Txn{
 			Compare: toCompares(u.RequestTxn.GetCompare(), nil),
-			Success: c.ops(u.RequestTxn.GetSuccess(), nil),
-			Failure: c.ops(u.RequestTxn.GetFailure(), nil),
+			Success: t.ops(u.RequestTxn.GetSuccess(), nil),
+			Failure: t.ops(u.RequestTxn.GetFailure(), nil),
 		}
 	default:
 		// Unreachable: validate.go refuses any RequestOp that has no operation set.

@@ -208,31 +208,31 @@ func appendEvent(b, ev []byte) []byte {
 func (ws *watchStream) sendAssembled(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,
 ) (compacted int64, err error) {
-	m := &wholeResponse{}
-	m.add(head.sizeBare(), head.appendBare)
-	bare, held := m.size, ws.server.metrics.largeWatchBytes
-	defer func() { held.Sub(float64(m.size - bare)) }()
+	r := &wholeResponse{}
+	r.add(head.sizeBare(), head.appendBare)
+	bare, held := r.size, ws.server.metrics.largeWatchBytes
+	defer func() { held.Sub(float64(r.size - bare)) }()
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
-		if m.size+n > ws.server.cfg.MaxWatchResponseBytes {
+		if r.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
-		m.add(n, func(b []byte) []byte { return appendEvent(b, ev) })
+		r.add(n, func(b []byte) []byte { return appendEvent(b, ev) })
 		held.Add(float64(n))
 		return nil
 	}))
-	if err != nil || m.size == bare {
+	if err != nil || r.size == bare {
 		return compacted, err
 	}
-	return 0, ws.sendAndWait(ctx, m)
+	return 0, ws.sendAndWait(ctx, r)
 }
 
-// sendAndWait sends m and returns when the client has read it.
-func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error {
-	left := len(m.parts)
-	m.taken = make(chan struct{}, left)
+// sendAndWait sends r and returns when the client has read it.
+func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
+	left := len(r.parts)
+	r.taken = make(chan struct{}, left)
 	sent := make(chan error, 1)
-	go func() { sent <- ws.sendMsg(m) }()
+	go func() { sent <- ws.sendMsg(r) }()
 	began, allowance := ws.server.clock.Now(), maxStall
 	timer := ws.server.clock.NewTimer(allowance)
 	defer timer.Stop()
@@ -243,7 +243,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, m *wholeResponse) error 
 				return err
 			}
 			sent = nil
-		case <-m.taken:
+		case <-r.taken:
 			left--
 			now := ws.server.clock.Now()
 			allowance = nextStallBudget(allowance, now.Sub(began))
@@ -272,23 +272,23 @@ type wholeResponse struct {
 var _ wireMessage = (*wholeResponse)(nil)
 
 // add appends n bytes to the response. It passes encode a buffer with room for them, and encode appends the bytes.
-func (m *wholeResponse) add(n int, encode func([]byte) []byte) {
-	m.size += n
-	last := len(m.parts) - 1
-	if last < 0 || cap(m.parts[last])-len(m.parts[last]) < n {
-		m.parts = append(m.parts, make([]byte, 0, max(n, responseBufferBytes)))
+func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
+	r.size += n
+	last := len(r.parts) - 1
+	if last < 0 || cap(r.parts[last])-len(r.parts[last]) < n {
+		r.parts = append(r.parts, make([]byte, 0, max(n, responseBufferBytes)))
 		last++
 	}
-	m.parts[last] = encode(m.parts[last])
+	r.parts[last] = encode(r.parts[last])
 }
 
 // WireBuffers implements wireMessage.
-func (m *wholeResponse) WireBuffers() mem.BufferSlice {
-	buffers := make(mem.BufferSlice, len(m.parts))
-	for i := range m.parts {
-		buffers[i] = mem.NewBuffer(&m.parts[i], m)
+func (r *wholeResponse) WireBuffers() mem.BufferSlice {
+	buffers := make(mem.BufferSlice, len(r.parts))
+	for i := range r.parts {
+		buffers[i] = mem.NewBuffer(&r.parts[i], r)
 	}
-	m.parts = nil // Drop the references, so that each part can be garbage collected once it is sent.
+	r.parts = nil // Drop the references, so that each part can be garbage collected once it is sent.
 	return buffers
 }
 
@@ -299,7 +299,7 @@ func (*wholeResponse) Get(length int) *[]byte {
 }
 
 // Put implements mem.BufferPool.
-func (m *wholeResponse) Put(b *[]byte) {
+func (r *wholeResponse) Put(b *[]byte) {
 	*b = nil
-	m.taken <- struct{}{}
+	r.taken <- struct{}{}
 }

@@ -46,11 +46,11 @@ type watchProgress struct {
 }
 
 // isRootKey reports whether key is the path of a resource without the trailing slash, such as /registry/pods.
-func (all *resourceWatches) isRootKey(key []byte) bool {
-	if all.prefix == "" {
+func (rw *resourceWatches) isRootKey(key []byte) bool {
+	if rw.prefix == "" {
 		return false
 	}
-	path, isObject := all.prefix.ResourceOf(key)
+	path, isObject := rw.prefix.ResourceOf(key)
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
@@ -69,10 +69,10 @@ func (s *Server) ProgressWanted(root []byte, revision int64) {
 	s.kv.resourceWatches.wantProgress(root, revision)
 }
 
-func (all *resourceWatches) wantProgress(root []byte, revision int64) {
-	all.mu.RLock()
-	defer all.mu.RUnlock()
-	for w, ws := range all.byRoot[string(root)] {
+func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
+	rw.mu.RLock()
+	defer rw.mu.RUnlock()
+	for w, ws := range rw.byRoot[string(root)] {
 		if w.progress.raiseWantedRev(revision) {
 			ws.progressWanted.Store(true)
 			ws.events.Poke()
@@ -113,14 +113,14 @@ func (ws *watchStream) maybeAddResourceWatch(w *watch, r *pb.WatchCreateRequest)
 	all.byRoot[w.progress.root][w] = ws
 }
 
-func (all *resourceWatches) remove(w *watch) {
+func (rw *resourceWatches) remove(w *watch) {
 	if w.progress.root == "" {
 		return
 	}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if delete(all.byRoot[w.progress.root], w); len(all.byRoot[w.progress.root]) == 0 {
-		delete(all.byRoot, w.progress.root)
+	rw.mu.Lock()
+	defer rw.mu.Unlock()
+	if delete(rw.byRoot[w.progress.root], w); len(rw.byRoot[w.progress.root]) == 0 {
+		delete(rw.byRoot, w.progress.root)
 	}
 }
 

@@ -107,10 +107,10 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	}
 }
 
-func (n *counts) rejectedAll() int64 {
+func (c *counts) rejectedAll() int64 {
 	var sum int64
-	for why := range n.rejected {
-		sum += n.rejected[why].Load()
+	for why := range c.rejected {
+		sum += c.rejected[why].Load()
 	}
 	return sum
 }

@@ -83,13 +83,13 @@ type peekedConn struct {
 	peeked []byte
 }
 
-func (u *peekedConn) Read(b []byte) (int, error) {
-	if len(u.peeked) > 0 {
-		n := copy(b, u.peeked)
-		u.peeked = u.peeked[n:]
+func (c *peekedConn) Read(b []byte) (int, error) {
+	if len(c.peeked) > 0 {
+		n := copy(b, c.peeked)
+		c.peeked = c.peeked[n:]
 		return n, nil
 	}
-	return u.Conn.Read(b)
+	return c.Conn.Read(b)
 }
 
 // httpConn is a connection that has been handed to the HTTP server.

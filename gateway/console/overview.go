@@ -54,14 +54,14 @@ type responseRecorder struct {
 }
 
 // Header implements http.ResponseWriter.
-func (a *responseRecorder) Header() http.Header { return a.header }
+func (r *responseRecorder) Header() http.Header { return r.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (a *responseRecorder) WriteHeader(code int) { a.code = code }
+func (r *responseRecorder) WriteHeader(code int) { r.code = code }
 
 // Write implements http.ResponseWriter.
-func (a *responseRecorder) Write(b []byte) (int, error) {
-	a.body = append(a.body, b...)
+func (r *responseRecorder) Write(b []byte) (int, error) {
+	r.body = append(r.body, b...)
 	return len(b), nil
 }
 

@@ -35,7 +35,7 @@ type versionRow struct {
 }
 
 // Before returns the revision just before this version's.
-func (t *versionRow) Before() int64 { return t.Revision - 1 }
+func (r *versionRow) Before() int64 { return r.Revision - 1 }
 
 func (c *console) rowOf(r *historyclient.Record) versionRow {
 	return versionRow{

@@ -63,31 +63,31 @@ type Describer struct {
 }
 
 // Describe returns the Record for a version, and remembers the version for the next call.
-func (p *Describer) Describe(v *historypb.Version) *Record {
-	if p.key != string(v.Key) {
-		*p = Describer{Plain: p.Plain, Authors: p.Authors, key: string(v.Key)}
+func (d *Describer) Describe(v *historypb.Version) *Record {
+	if d.key != string(v.Key) {
+		*d = Describer{Plain: d.Plain, Authors: d.Authors, key: string(v.Key)}
 	}
-	p.Before = p.Object
+	d.Before = d.Object
 	r := &Record{Revision: v.Revision, Key: string(v.Key), What: Changed, Millis: v.Time, Authors: v.Authors}
-	if p.Authors != nil {
-		r.Authors = p.Authors(p.last, v)
+	if d.Authors != nil {
+		r.Authors = d.Authors(d.last, v)
 	}
-	// Detect whether versions are missing between p.last and v. If so, a comparison of the two would attribute the
+	// Detect whether versions are missing between d.last and v. If so, a comparison of the two would attribute the
 	// changes of the missing versions to v's author.
-	isGap := v.CreateRevision != p.last.GetCreateRevision() || v.Version > p.last.GetVersion()+1
-	p.last = v
+	isGap := v.CreateRevision != d.last.GetCreateRevision() || v.Version > d.last.GetVersion()+1
+	d.last = v
 	if v.Time > 0 {
 		at := time.UnixMilli(v.Time).UTC()
 		r.Time = &at
 	}
 	if v.Deleted {
 		r.What = Deleted
-		p.Object, p.lastKnown = nil, true
+		d.Object, d.lastKnown = nil, true
 		return r
 	}
-	before, known := p.Object, p.lastKnown && !isGap
+	before, known := d.Object, d.lastKnown && !isGap
 	obj, err := objects.Decode(v.Value)
-	p.Object, p.lastKnown = obj, err == nil
+	d.Object, d.lastKnown = obj, err == nil
 	if v.Version == 1 {
 		r.What = Created
 	}
@@ -96,7 +96,7 @@ func (p *Describer) Describe(v *historypb.Version) *Record {
 	case errors.As(err, &enc):
 		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.By)
 	case errors.Is(err, objects.ErrNoObject):
-		r.Note = p.Plain(v.Key, v.Value)
+		r.Note = d.Plain(v.Key, v.Value)
 	case err != nil && !errors.Is(err, objects.ErrMetadataOnly):
 		r.Note = err.Error()
 	default:

@@ -40,8 +40,8 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 //
 // Permission checks use this result, and not the resource name in the request. So a misleading name cannot give access
 // to the keys of another resource.
-func (r *versionAuthorizer) resource(path string) schema.GroupResource {
-	if known, ok := r.resources[path]; ok {
+func (a *versionAuthorizer) resource(path string) schema.GroupResource {
+	if known, ok := a.resources[path]; ok {
 		return known
 	}
 	if group, name, ok := strings.Cut(path, "/"); ok && strings.Contains(group, ".") && name != "" && !strings.Contains(name, "/") {
@@ -52,7 +52,7 @@ func (r *versionAuthorizer) resource(path string) schema.GroupResource {
 
 // check returns an error if q names a resource or object that the requesting user must not see. Otherwise it
 // returns a function that reports whether this user may read a given key.
-func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
+func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
 		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
@@ -64,18 +64,18 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 				errors.New("authentication is disabled, so objects can be read only through localhost; to allow other addresses, "+
 					"enable authentication or require client certificates"))
 		}
-		allowed = allowed || by.MayRead(named.keys(r.prefix))
+		allowed = allowed || by.MayRead(named.keys(a.prefix))
 		visible = func(key []byte) (bool, error) {
 			ok, err := by.Visible(key)
 			if err != nil {
-				return false, apierrors.NewForbidden(r.resource(q.path), q.name, errRevoked)
+				return false, apierrors.NewForbidden(a.resource(q.path), q.name, errRevoked)
 			}
 			return ok, nil
 		}
 	} else {
-		by := &kubeUser{versionAuthorizer: r, who: who, known: map[objectRef]bool{}}
+		by := &kubeUser{versionAuthorizer: a, who: who, known: map[objectRef]bool{}}
 		visible = func(key []byte) (bool, error) {
-			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(r.prefix, key))...)
+			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(a.prefix, key))...)
 		}
 		if !allowed {
 			allowed, err = by.mayReadAny(ctx, named)
@@ -84,7 +84,7 @@ func (r *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	// Return an error if the user is not allowed to read the queried objects. Merely filtering out their keys would
 	// produce a misleading empty list.
 	if err == nil && !allowed {
-		err = apierrors.NewForbidden(r.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
+		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
 	return visible, err
 }

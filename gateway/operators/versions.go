@@ -94,9 +94,9 @@ var _ interface {
 	rest.Lister
 } = (*versions)(nil)
 
-func newVersions(cfg *Config, r *versionAuthorizer) *versions {
+func newVersions(cfg *Config, a *versionAuthorizer) *versions {
 	return &versions{
-		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: r,
+		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: a,
 		acquireSlot: cfg.AcquireHistorySlot, authors: cfg.Authors, search: cfg.Search,
 	}
 }
@@ -293,24 +293,24 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	if !isObject {
 		return nil
 	}
-	p := &objectRef{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
-	if namespace, name, ok := strings.Cut(p.name, "/"); ok {
-		p.namespace, p.name = namespace, name
+	r := &objectRef{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
+	if namespace, name, ok := strings.Cut(r.name, "/"); ok {
+		r.namespace, r.name = namespace, name
 	}
-	return p
+	return r
 }
 
-// keys returns the key range that p selects, as the key and range end of a Range request. Empty fields of p match
+// keys returns the key range that r selects, as the key and range end of a Range request. Empty fields of r match
 // everything.
-func (p objectRef) keys(prefix route.Prefix) (key, end []byte) {
+func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
-	for _, part := range []string{p.path, p.namespace} {
+	for _, part := range []string{r.path, r.namespace} {
 		if part != "" {
 			folder += "/" + part
 		}
 	}
-	if p.name != "" {
-		return []byte(folder + "/" + p.name), nil
+	if r.name != "" {
+		return []byte(folder + "/" + r.name), nil
 	}
 	return []byte(folder + "/"), append([]byte(folder), '/'+1)
 }

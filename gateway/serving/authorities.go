@@ -27,50 +27,50 @@ type caFile struct {
 var _ dynamiccertificates.CAContentProvider = (*caFile)(nil)
 
 func loadAuthorities(file string) (*caFile, error) {
-	a := &caFile{file: file}
-	if err := a.load(); err != nil {
+	f := &caFile{file: file}
+	if err := f.load(); err != nil {
 		return nil, fmt.Errorf("cannot load trusted CA: %w", err)
 	}
-	return a, nil
+	return f, nil
 }
 
 // load reads the file. On failure the previous content stays in use.
-func (a *caFile) load() error {
-	content, err := os.ReadFile(a.file)
+func (f *caFile) load() error {
+	content, err := os.ReadFile(f.file)
 	if err != nil {
 		return err
 	}
-	if old := a.content.Load(); old != nil && bytes.Equal(content, (*old).CurrentCABundleContent()) {
+	if old := f.content.Load(); old != nil && bytes.Equal(content, (*old).CurrentCABundleContent()) {
 		return nil
 	}
 	if err := pemfile.Check(content); err != nil {
-		return fmt.Errorf("%s: %w", a.file, err)
+		return fmt.Errorf("%s: %w", f.file, err)
 	}
-	next, err := dynamiccertificates.NewStaticCAContent(a.file, content)
+	next, err := dynamiccertificates.NewStaticCAContent(f.file, content)
 	if err != nil {
 		return err
 	}
-	a.content.Store(&next)
-	for _, l := range a.listeners {
+	f.content.Store(&next)
+	for _, l := range f.listeners {
 		l.Enqueue()
 	}
 	return nil
 }
 
 // AddListener implements dynamiccertificates.Notifier.
-func (a *caFile) AddListener(l dynamiccertificates.Listener) {
-	a.listeners = append(a.listeners, l)
+func (f *caFile) AddListener(l dynamiccertificates.Listener) {
+	f.listeners = append(f.listeners, l)
 }
 
 // Name implements dynamiccertificates.CAContentProvider.
-func (a *caFile) Name() string { return a.file }
+func (f *caFile) Name() string { return f.file }
 
 // CurrentCABundleContent implements dynamiccertificates.CAContentProvider.
-func (a *caFile) CurrentCABundleContent() []byte {
-	return (*a.content.Load()).CurrentCABundleContent()
+func (f *caFile) CurrentCABundleContent() []byte {
+	return (*f.content.Load()).CurrentCABundleContent()
 }
 
 // VerifyOptions implements dynamiccertificates.CAContentProvider.
-func (a *caFile) VerifyOptions() (x509.VerifyOptions, bool) {
-	return (*a.content.Load()).VerifyOptions()
+func (f *caFile) VerifyOptions() (x509.VerifyOptions, bool) {
+	return (*f.content.Load()).VerifyOptions()
 }

@@ -26,29 +26,29 @@ type crlFile struct {
 }
 
 func loadRevoked(file string, onChange func()) (*crlFile, error) {
-	r := &crlFile{file: file, onChange: onChange}
-	return r, r.load()
+	f := &crlFile{file: file, onChange: onChange}
+	return f, f.load()
 }
 
 // load reads the file. On failure the previous content stays in use.
-func (r *crlFile) load() error {
-	content, err := os.ReadFile(r.file)
+func (f *crlFile) load() error {
+	content, err := os.ReadFile(f.file)
 	if err != nil {
 		return fmt.Errorf("cannot load revoked certificates: %w", err)
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.serials != nil && bytes.Equal(content, r.content) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.serials != nil && bytes.Equal(content, f.content) {
 		return nil
 	}
 	serials, err := parseRevoked(content)
 	if err = errors.Join(pemfile.Check(content), err); err != nil {
-		return fmt.Errorf("cannot load revoked certificates from %s: %w", r.file, err)
+		return fmt.Errorf("cannot load revoked certificates from %s: %w", f.file, err)
 	}
-	if r.serials != nil {
-		r.onChange()
+	if f.serials != nil {
+		f.onChange()
 	}
-	r.content, r.serials = content, serials
+	f.content, f.serials = content, serials
 	return nil
 }
 
@@ -84,13 +84,13 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 }
 
 // check returns an error if one of the certificates is revoked.
-func (r *crlFile) check(shown []*x509.Certificate) error {
+func (f *crlFile) check(shown []*x509.Certificate) error {
 	// Reread the file so that a revocation takes effect at once. TLS.Run logs any error.
-	_ = r.load()
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	_ = f.load()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	for _, cert := range shown {
-		if _, ok := r.serials[cert.SerialNumber.String()]; ok {
+		if _, ok := f.serials[cert.SerialNumber.String()]; ok {
 			return fmt.Errorf("the certificate of %q with serial number %x was revoked", cert.Subject.CommonName, cert.SerialNumber)
 		}
 	}

@@ -425,36 +425,36 @@ func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 }
 
 // canServe reports whether a read at the given revision may be served from the cache.
-func (t cachingReader) canServe(revision int64) bool {
-	return revision <= t.rs.published.Load() && revision >= t.Compacted()
+func (cr cachingReader) canServe(revision int64) bool {
+	return revision <= cr.rs.published.Load() && revision >= cr.Compacted()
 }
 
 // Get implements evaluate.Reader.
-func (t cachingReader) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
-	if r := t.rs.get(t.rs.of.ResourcePath(key)); r != nil {
-		if t.canServe(revision) {
+func (cr cachingReader) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
+	if r := cr.rs.get(cr.rs.of.ResourcePath(key)); r != nil {
+		if cr.canServe(revision) {
 			if kv, ok := r.objects.get(key, revision); ok {
-				t.rs.hit(r)
+				cr.rs.hit(r)
 				return kv, nil
 			}
 		}
 		r.misses.Add(1)
 	}
-	return t.Reader.Get(key, revision)
+	return cr.Reader.Get(key, revision)
 }
 
 // Scan implements evaluate.Reader.
-func (t cachingReader) Scan(ctx context.Context, span mvcc.Span, revision int64) (mvcc.Cursor, error) {
-	if r := t.rs.ofSpan(span); r != nil {
-		if t.canServe(revision) {
+func (cr cachingReader) Scan(ctx context.Context, span mvcc.Span, revision int64) (mvcc.Cursor, error) {
+	if r := cr.rs.ofSpan(span); r != nil {
+		if cr.canServe(revision) {
 			if cur, ok := r.objects.scan(ctx, span, revision); ok {
-				t.rs.hit(r)
+				cr.rs.hit(r)
 				return cur, nil
 			}
 		}
 		if !evaluate.IsRepeat(ctx) {
-			t.rs.recordListMiss(r)
+			cr.rs.recordListMiss(r)
 		}
 	}
-	return t.Reader.Scan(ctx, span, revision)
+	return cr.Reader.Scan(ctx, span, revision)
 }

@@ -61,47 +61,47 @@ func New(cfg Config) *Limiter { return &Limiter{cfg: cfg, hosts: map[netip.Addr]
 
 // Admit gives c a slot, and may evict a pending connection for it. If there is no room, ok is false
 // and the caller must close the connection.
-func (e *Limiter) Admit(c net.Conn) (g *Slot, ok bool) {
-	now := e.cfg.Clock.Now()
-	g = &Slot{limiter: e, conn: c, since: now, from: hostOf(c.RemoteAddr())}
-	e.mu.Lock()
-	victim, ok := e.admitLocked(g)
-	closed := e.closed
-	e.mu.Unlock()
+func (l *Limiter) Admit(c net.Conn) (s *Slot, ok bool) {
+	now := l.cfg.Clock.Now()
+	s = &Slot{limiter: l, conn: c, since: now, from: hostOf(c.RemoteAddr())}
+	l.mu.Lock()
+	victim, ok := l.admitLocked(s)
+	closed := l.closed
+	l.mu.Unlock()
 	switch {
 	case closed:
 	case victim != nil:
 		_ = underlying(victim.conn).Close()
-		e.dropped.Add(1)
-		e.logClosed(now, "an older connection that had not finished its handshake", victim.conn)
+		l.dropped.Add(1)
+		l.logClosed(now, "an older connection that had not finished its handshake", victim.conn)
 	case !ok:
-		e.refused.Add(1)
-		e.logClosed(now, "the new connection", c)
+		l.refused.Add(1)
+		l.logClosed(now, "the new connection", c)
 	}
-	return g, ok
+	return s, ok
 }
 
 // logClosed logs that c was closed because there are too many connections.
-func (e *Limiter) logClosed(now time.Time, which string, c net.Conn) {
-	if skipped, ok := e.log.Allow(now); ok {
-		e.cfg.Logger.Warn("closed a connection because too many are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
-			slog.Int("connections", e.NumOpen()), slog.Int("suppressed", skipped))
+func (l *Limiter) logClosed(now time.Time, which string, c net.Conn) {
+	if skipped, ok := l.log.Allow(now); ok {
+		l.cfg.Logger.Warn("closed a connection because too many are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
+			slog.Int("connections", l.NumOpen()), slog.Int("suppressed", skipped))
 	}
 }
 
-func (e *Limiter) admitLocked(g *Slot) (victim *Slot, ok bool) {
-	if e.closed {
+func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
+	if l.closed {
 		return nil, false
 	}
-	h := e.hosts[g.from]
+	h := l.hosts[s.from]
 	if h == nil {
 		h = &host{}
 	}
 	switch {
-	case h.open >= share(e.cfg.MaxOpen) || h.pending >= share(e.cfg.MaxPending):
-		victim = e.victimLocked(g.since, h)
-	case e.open >= e.cfg.MaxOpen || e.pending.Len() >= e.cfg.MaxPending:
-		victim = e.victimLocked(g.since, nil)
+	case h.open >= share(l.cfg.MaxOpen) || h.pending >= share(l.cfg.MaxPending):
+		victim = l.victimLocked(s.since, h)
+	case l.open >= l.cfg.MaxOpen || l.pending.Len() >= l.cfg.MaxPending:
+		victim = l.victimLocked(s.since, nil)
 	default:
 		ok = true
 	}
@@ -110,11 +110,11 @@ func (e *Limiter) admitLocked(g *Slot) (victim *Slot, ok bool) {
 		ok = true
 	}
 	if ok {
-		e.open++
+		l.open++
 		h.open++
 		h.pending++
-		e.hosts[g.from] = h
-		g.place = e.pending.PushBack(g)
+		l.hosts[s.from] = h
+		s.place = l.pending.PushBack(s)
 	}
 	return victim, ok
 }
@@ -124,19 +124,19 @@ func share(n int) int { return n - n/4 }
 
 // victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If from is not nil, it
 // considers only that host's connections.
-func (e *Limiter) victimLocked(now time.Time, from *host) *Slot {
+func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
-	for p := e.pending.Front(); p != nil; p = p.Next() {
-		g := p.Value.(*Slot)
-		if from != nil && e.hosts[g.from] != from {
+	for p := l.pending.Front(); p != nil; p = p.Next() {
+		s := p.Value.(*Slot)
+		if from != nil && l.hosts[s.from] != from {
 			continue
 		}
 		// Prefer the oldest connection that has sent no data.
-		if !hasSentData(g.conn) {
-			return g
+		if !hasSentData(s.conn) {
+			return s
 		}
 		if oldest == nil {
-			oldest = g
+			oldest = s
 		}
 	}
 	// All candidates have sent data. Evict the oldest, unless it is still within its grace period.
@@ -147,69 +147,69 @@ func (e *Limiter) victimLocked(now time.Time, from *host) *Slot {
 }
 
 // MarkEstablished marks the connection as no longer pending, because its protocol is known.
-func (g *Slot) MarkEstablished() {
-	g.limiter.mu.Lock()
-	defer g.limiter.mu.Unlock()
-	g.clearPendingLocked()
+func (s *Slot) MarkEstablished() {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	s.clearPendingLocked()
 }
 
-func (g *Slot) clearPendingLocked() {
-	if g.place != nil {
-		g.limiter.pending.Remove(g.place)
-		g.limiter.hosts[g.from].pending--
-		g.place = nil
+func (s *Slot) clearPendingLocked() {
+	if s.place != nil {
+		s.limiter.pending.Remove(s.place)
+		s.limiter.hosts[s.from].pending--
+		s.place = nil
 	}
 }
 
 // Release frees the slot of a connection that has ended. It may be called more than once.
-func (g *Slot) Release() {
-	g.limiter.mu.Lock()
-	defer g.limiter.mu.Unlock()
-	g.releaseLocked()
+func (s *Slot) Release() {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	s.releaseLocked()
 }
 
-func (g *Slot) releaseLocked() {
-	if g.released {
+func (s *Slot) releaseLocked() {
+	if s.released {
 		return
 	}
-	g.clearPendingLocked()
-	g.released = true
-	g.limiter.open--
-	h := g.limiter.hosts[g.from]
+	s.clearPendingLocked()
+	s.released = true
+	s.limiter.open--
+	h := s.limiter.hosts[s.from]
 	if h.open--; h.open == 0 {
-		delete(g.limiter.hosts, g.from)
+		delete(s.limiter.hosts, s.from)
 	}
 }
 
 // Close refuses all further connections, and closes the pending ones.
-func (e *Limiter) Close() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.closed = true
-	for p := e.pending.Front(); p != nil; p = p.Next() {
+func (l *Limiter) Close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+	for p := l.pending.Front(); p != nil; p = p.Next() {
 		_ = underlying(p.Value.(*Slot).conn).Close()
 	}
 }
 
 // NumOpen returns the number of connections.
-func (e *Limiter) NumOpen() int {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.open
+func (l *Limiter) NumOpen() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.open
 }
 
 // NumPending returns the number of pending connections.
-func (e *Limiter) NumPending() int {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.pending.Len()
+func (l *Limiter) NumPending() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.pending.Len()
 }
 
 // Refused returns the number of refused connections.
-func (e *Limiter) Refused() int64 { return e.refused.Load() }
+func (l *Limiter) Refused() int64 { return l.refused.Load() }
 
 // Dropped returns the number of pending connections that were evicted.
-func (e *Limiter) Dropped() int64 { return e.dropped.Load() }
+func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 
 // networkBits is the length of an IPv6 network prefix. One client may own a whole network, so all addresses in a
 // network count as one address.

@@ -91,10 +91,10 @@ type seenJWT struct {
 }
 
 func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
-	t := &jwts{ttl: DefaultTokenTTL, clock: c.Clock, method: jwt.GetSigningMethod(options["sign-method"])}
+	j := &jwts{ttl: DefaultTokenTTL, clock: c.Clock, method: jwt.GetSigningMethod(options["sign-method"])}
 	var err error
 	if ttl := options["ttl"]; ttl != "" {
-		if t.ttl, err = time.ParseDuration(ttl); err != nil {
+		if j.ttl, err = time.ParseDuration(ttl); err != nil {
 			return nil, fmt.Errorf("%w: ttl: %w", errOptions, err)
 		}
 	}
@@ -106,29 +106,29 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 			}
 		}
 	}
-	if t.method == nil {
+	if j.method == nil {
 		return nil, fmt.Errorf("%w: %w", errOptions, errMethod)
 	}
-	t.parser = jwt.NewParser(jwt.WithValidMethods([]string{t.method.Alg()}), jwt.WithTimeFunc(c.Clock.Now))
-	switch t.method.(type) {
+	j.parser = jwt.NewParser(jwt.WithValidMethods([]string{j.method.Alg()}), jwt.WithTimeFunc(c.Clock.Now))
+	switch j.method.(type) {
 	case *jwt.SigningMethodRSA, *jwt.SigningMethodRSAPSS:
-		err = keys(t, pem.public, pem.private, jwt.ParseRSAPublicKeyFromPEM, jwt.ParseRSAPrivateKeyFromPEM)
+		err = keys(j, pem.public, pem.private, jwt.ParseRSAPublicKeyFromPEM, jwt.ParseRSAPrivateKeyFromPEM)
 	case *jwt.SigningMethodECDSA:
-		err = keys(t, pem.public, pem.private, jwt.ParseECPublicKeyFromPEM, jwt.ParseECPrivateKeyFromPEM)
+		err = keys(j, pem.public, pem.private, jwt.ParseECPublicKeyFromPEM, jwt.ParseECPrivateKeyFromPEM)
 	case *jwt.SigningMethodEd25519:
-		err = keys(t, pem.public, pem.private, parseEdPublic, parseEdPrivate)
+		err = keys(j, pem.public, pem.private, parseEdPublic, parseEdPrivate)
 	case *jwt.SigningMethodHMAC:
 		if len(pem.private) == 0 {
 			return nil, errMissingKey
 		}
-		t.private, t.public = pem.private, pem.private
+		j.private, j.public = pem.private, pem.private
 	default:
-		err = fmt.Errorf("auth: unsupported signing method: %T", t.method)
+		err = fmt.Errorf("auth: unsupported signing method: %T", j.method)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return t, nil
+	return j, nil
 }
 
 // publicKey and privateKey are the interfaces that Go's public and private key types implement.
@@ -138,7 +138,7 @@ type privateKey interface{ Public() crypto.PublicKey }
 
 // keys parses a key pair. One of the two keys may be missing.
 func keys[Public publicKey, Private privateKey](
-	t *jwts, public, private []byte,
+	j *jwts, public, private []byte,
 	parsePublic func([]byte) (Public, error), parsePrivate func([]byte) (Private, error),
 ) error {
 	if err := errors.Join(pemfile.Check(private), pemfile.Check(public)); err != nil {
@@ -149,19 +149,19 @@ func keys[Public publicKey, Private privateKey](
 		if err != nil {
 			return err
 		}
-		t.private, t.public = key, key.Public()
+		j.private, j.public = key, key.Public()
 	}
 	if len(public) > 0 {
 		key, err := parsePublic(pemfile.StripParameters(public))
 		if err != nil {
 			return err
 		}
-		if t.public != nil && !key.Equal(t.public) {
+		if j.public != nil && !key.Equal(j.public) {
 			return errKeyMismatch
 		}
-		t.public = key
+		j.public = key
 	}
-	if t.public == nil {
+	if j.public == nil {
 		return errMissingKey
 	}
 	return nil
@@ -193,33 +193,33 @@ var (
 )
 
 // Issue implements Tokens.
-func (t *jwts) Issue(st *State, user string) (string, error) {
+func (j *jwts) Issue(st *State, user string) (string, error) {
 	if st.users[user] == nil {
 		return "", ErrAuthFailed
 	}
-	if t.private == nil {
+	if j.private == nil {
 		return "", ErrVerifyOnly
 	}
-	return jwt.NewWithClaims(t.method, jwt.MapClaims{
+	return jwt.NewWithClaims(j.method, jwt.MapClaims{
 		"username": user,
 		"revision": st.revision,
-		"exp":      t.clock.Now().Add(t.ttl).Unix(),
-	}).SignedString(t.private)
+		"exp":      j.clock.Now().Add(j.ttl).Unix(),
+	}).SignedString(j.private)
 }
 
 // Verify implements Tokens.
-func (t *jwts) Verify(_ *State, token string) (Identity, bool) {
-	now := t.clock.Now()
+func (j *jwts) Verify(_ *State, token string) (Identity, bool) {
+	now := j.clock.Now()
 	good := func(s seenJWT) bool { return s.expires.IsZero() || now.Before(s.expires) }
-	if s, ok := t.seen.get(token); ok {
+	if s, ok := j.seen.get(token); ok {
 		if good(s) {
 			return s.who, true
 		}
-		t.seen.forget(token)
+		j.seen.forget(token)
 		return Identity{}, false
 	}
 	var claims jwt.MapClaims
-	_, err := t.parser.ParseWithClaims(token, &claims, func(*jwt.Token) (any, error) { return t.public, nil })
+	_, err := j.parser.ParseWithClaims(token, &claims, func(*jwt.Token) (any, error) { return j.public, nil })
 	if err != nil {
 		return Identity{}, false
 	}
@@ -232,6 +232,6 @@ func (t *jwts) Verify(_ *State, token string) (Identity, bool) {
 	if exp, err := claims.GetExpirationTime(); err == nil && exp != nil {
 		s.expires = exp.Time
 	}
-	t.seen.put(token, s, now, good)
+	j.seen.put(token, s, now, good)
 	return s.who, true
 }

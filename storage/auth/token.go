@@ -236,35 +236,35 @@ type tokenCache[T any] struct {
 	swept  time.Time
 }
 
-func (m *tokenCache[T]) get(token string) (T, bool) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	v, ok := m.tokens[token]
+func (c *tokenCache[T]) get(token string) (T, bool) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	v, ok := c.tokens[token]
 	return v, ok
 }
 
-func (m *tokenCache[T]) forget(token string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.tokens, token)
+func (c *tokenCache[T]) forget(token string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.tokens, token)
 }
 
 // put caches a token. It also evicts invalid tokens, at most once per sweepInterval.
-func (m *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.tokens == nil {
-		m.tokens = map[string]T{}
+func (c *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.tokens == nil {
+		c.tokens = map[string]T{}
 	}
-	if now.Sub(m.swept) >= sweepInterval {
-		m.swept = now
-		for other, v := range m.tokens {
+	if now.Sub(c.swept) >= sweepInterval {
+		c.swept = now
+		for other, v := range c.tokens {
 			if !good(v) {
-				delete(m.tokens, other)
+				delete(c.tokens, other)
 			}
 		}
 	}
-	if len(m.tokens) < maxTokens {
-		m.tokens[token] = v
+	if len(c.tokens) < maxTokens {
+		c.tokens[token] = v
 	}
 }

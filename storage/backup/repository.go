@@ -246,10 +246,10 @@ type errorRecordingReader struct {
 	err error
 }
 
-func (w *errorRecordingReader) Read(p []byte) (int, error) {
-	n, err := w.Reader.Read(p)
+func (r *errorRecordingReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
 	if err != nil && err != io.EOF { // Do not use errors.Is: only an unwrapped io.EOF marks the object's end.
-		w.err = err
+		r.err = err
 	}
 	return n, err
 }

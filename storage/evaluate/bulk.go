@@ -146,11 +146,11 @@ type boundedContext struct {
 }
 
 // Err implements context.Context.
-func (h *boundedContext) Err() error {
-	if h.steps--; h.steps < 0 {
+func (c *boundedContext) Err() error {
+	if c.steps--; c.steps < 0 {
 		return errMany
 	}
-	return h.Context.Err()
+	return c.Context.Err()
 }
 
 // mustList reports whether the keys in span must be deleted one by one instead of by a bulk delete. That is the

@@ -27,29 +27,29 @@ type headOrNone struct {
 	ok   bool
 }
 
-func (c *heads) reset() {
-	c.young, c.old, c.bytes = map[string]headOrNone{}, nil, 0
+func (hs *heads) reset() {
+	hs.young, hs.old, hs.bytes = map[string]headOrNone{}, nil, 0
 }
 
-func (c *heads) get(key []byte) (headOrNone, bool) {
-	if h, ok := c.young[string(key)]; ok {
+func (hs *heads) get(key []byte) (headOrNone, bool) {
+	if h, ok := hs.young[string(key)]; ok {
 		return h, true
 	}
-	h, ok := c.old[string(key)]
+	h, ok := hs.old[string(key)]
 	if ok {
-		c.put(string(key), h)
+		hs.put(string(key), h)
 	}
 	return h, ok
 }
 
-func (c *heads) put(key string, h headOrNone) {
-	before := len(c.young)
-	c.young[key] = h
-	if len(c.young) == before {
+func (hs *heads) put(key string, h headOrNone) {
+	before := len(hs.young)
+	hs.young[key] = h
+	if len(hs.young) == before {
 		return
 	}
-	if c.bytes += len(key) + headOverhead; c.bytes > headsBytes {
-		c.old, c.young = c.young, make(map[string]headOrNone, len(c.young))
-		c.bytes = 0
+	if hs.bytes += len(key) + headOverhead; hs.bytes > headsBytes {
+		hs.old, hs.young = hs.young, make(map[string]headOrNone, len(hs.young))
+		hs.bytes = 0
 	}
 }

@@ -45,102 +45,102 @@ type GroupEffects struct {
 
 // NewMultiGroup returns a MultiGroup that evaluates requests against space.
 func NewMultiGroup(space Space, cfg Config) *MultiGroup {
-	c := &MultiGroup{router: space, joined: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
-	c.init(c)
-	return c
+	m := &MultiGroup{router: space, joined: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
+	m.init(m)
+	return m
 }
 
 // Needs returns the groups that a request touches. It may be called concurrently.
-func (c *MultiGroup) Needs(op Op) mvcc.GroupSet { return Needs(op, c.router, c.cfg.Leases) }
+func (m *MultiGroup) Needs(op Op) mvcc.GroupSet { return Needs(op, m.router, m.cfg.Leases) }
 
 // Begin starts a batch. REQUIRES: the previous batch is applied or never will be.
-func (c *MultiGroup) Begin() {
-	c.reset()
-	c.base = c.newest
-	if c.cfg.Present != nil {
-		// NB: start from the newest revision that clients can see, not from c.base. Any revisions between the two
+func (m *MultiGroup) Begin() {
+	m.reset()
+	m.base = m.newest
+	if m.cfg.Present != nil {
+		// NB: start from the newest revision that clients can see, not from m.base. Any revisions between the two
 		// belong to groups that this batch does not touch.
-		c.newest = c.cfg.Present()
+		m.newest = m.cfg.Present()
 	}
-	c.begin()
-	c.effects = nil
-	clear(c.joined)
+	m.begin()
+	m.effects = nil
+	clear(m.joined)
 }
 
 // Len returns the current size of the batch's effects.
-func (c *MultiGroup) Len() int {
+func (m *MultiGroup) Len() int {
 	n := 0
-	for _, p := range c.effects {
+	for _, p := range m.effects {
 		n += len(p.effects.Bytes())
 	}
 	return n
 }
 
 // Groups is like Leases.Groups, but also reflects the requests evaluated so far. The caller must not modify the result.
-func (c *MultiGroup) Groups(id int64) []mvcc.GroupID {
-	if groups, ok := c.joined[id]; ok {
+func (m *MultiGroup) Groups(id int64) []mvcc.GroupID {
+	if groups, ok := m.joined[id]; ok {
 		return groups
 	}
-	return c.cfg.Leases.Groups(id)
+	return m.cfg.Leases.Groups(id)
 }
 
 // Seal ends the batch and returns its effects, sorted by group. Unchanged groups are omitted.
-func (c *MultiGroup) Seal() []GroupEffects {
-	slices.SortFunc(c.effects, func(a, b *groupBuilder) int { return cmp.Compare(a.group, b.group) })
-	out := make([]GroupEffects, 0, len(c.effects))
-	for _, p := range c.effects {
+func (m *MultiGroup) Seal() []GroupEffects {
+	slices.SortFunc(m.effects, func(a, b *groupBuilder) int { return cmp.Compare(a.group, b.group) })
+	out := make([]GroupEffects, 0, len(m.effects))
+	for _, p := range m.effects {
 		if effects := p.effects.Bytes(); len(effects) > 0 {
 			out = append(out, GroupEffects{p.group, effects, p.revisions})
 		}
 	}
-	c.effects = nil
+	m.effects = nil
 	return out
 }
 
 // mayAttach implements scope.
-func (c *MultiGroup) mayAttach(id int64, _ []byte) error {
-	if !c.leaseExists(id) {
+func (m *MultiGroup) mayAttach(id int64, _ []byte) error {
+	if !m.leaseExists(id) {
 		return lease.ErrNotFound
 	}
 	return nil
 }
 
 // mayRevoke implements scope.
-func (c *MultiGroup) mayRevoke(int64) error { return nil }
+func (m *MultiGroup) mayRevoke(int64) error { return nil }
 
-func (c *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
-	for _, p := range c.effects {
+func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
+	for _, p := range m.effects {
 		if p.group == g {
 			return p
 		}
 	}
 	p := &groupBuilder{group: g, effects: mvcc.NewEffects(nil)}
-	c.effects = append(c.effects, p)
+	m.effects = append(m.effects, p)
 	return p
 }
 
 // core implements scope.
-func (c *MultiGroup) core() *mvcc.Effects { return c.of(mvcc.CoreGroup).effects }
+func (m *MultiGroup) core() *mvcc.Effects { return m.of(mvcc.CoreGroup).effects }
 
 // change implements scope.
-func (c *MultiGroup) change(ch *change) {
-	p := c.of(c.router.Of(ch.key))
-	c.setRevision(p, ch.main)
+func (m *MultiGroup) change(ch *change) {
+	p := m.of(m.router.Of(ch.key))
+	m.setRevision(p, ch.main)
 	ch.encode(p.effects)
 	if id := ch.v.head.Lease; id != 0 && p.group != mvcc.CoreGroup {
-		c.join(id, p.group)
+		m.join(id, p.group)
 	}
 }
 
 // grow implements scope. It does nothing: each group encodes its changes in its own buffer, and it is not yet known
 // which buffers need the space.
-func (c *MultiGroup) grow(int) {}
+func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
-func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
+func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	// If this is the first revision in p, precede it with a timestamp.
-	if len(p.revisions) == 0 && c.cfg.Time != nil {
-		if now := c.cfg.Time(); now != 0 {
+	if len(p.revisions) == 0 && m.cfg.Time != nil {
+		if now := m.cfg.Time(); now != 0 {
 			p.effects.Time(now)
 		}
 	}
@@ -151,28 +151,28 @@ func (c *MultiGroup) setRevision(p *groupBuilder, main int64) {
 }
 
 // advanceRevision implements scope. It records an empty revision, one that changes no key, in the core group's effects.
-func (c *MultiGroup) advanceRevision(main int64) { c.setRevision(c.of(mvcc.CoreGroup), main) }
+func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
 // join records in the core group that group g may hold keys of the given lease. It does nothing if that is already
 // recorded.
-func (c *MultiGroup) join(id int64, g mvcc.GroupID) {
-	before := c.Groups(id)
+func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
+	before := m.Groups(id)
 	if slices.Contains(before, g) {
 		return
 	}
-	c.joined[id] = append(slices.Clip(before), g)
-	c.core().LeaseJoin(id, g)
+	m.joined[id] = append(slices.Clip(before), g)
+	m.core().LeaseJoin(id, g)
 }
 
 // mayHoldLeaseKeys implements scope.
-func (c *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
-	return g == mvcc.CoreGroup || slices.Contains(c.Groups(id), g)
+func (m *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
+	return g == mvcc.CoreGroup || slices.Contains(m.Groups(id), g)
 }
 
 // revoked implements scope. It records in the core group that no group has keys attached to the lease any more.
-func (c *MultiGroup) revoked(id int64) {
-	for _, g := range slices.Sorted(slices.Values(c.Groups(id))) {
-		c.core().LeaseLeave(id, g)
+func (m *MultiGroup) revoked(id int64) {
+	for _, g := range slices.Sorted(slices.Values(m.Groups(id))) {
+		m.core().LeaseLeave(id, g)
 	}
-	c.joined[id] = nil
+	m.joined[id] = nil
 }

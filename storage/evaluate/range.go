@@ -28,16 +28,16 @@ type revisionView struct {
 	rev   int64
 }
 
-func (s revisionView) get(key []byte) (*mvccpb.KeyValue, error) { return s.state.Get(key, s.rev) }
+func (v revisionView) get(key []byte) (*mvccpb.KeyValue, error) { return v.state.Get(key, v.rev) }
 
-func (s revisionView) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	return s.state.Scan(ctx, span, s.rev)
+func (v revisionView) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+	return v.state.Scan(ctx, span, v.rev)
 }
 
-func (s revisionView) knownCount(span mvcc.Span) (int64, bool) {
-	return s.state.KnownCount(span, s.rev)
+func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
+	return v.state.KnownCount(span, v.rev)
 }
-func (s revisionView) noteCount(span mvcc.Span, n int64) { s.state.NoteCount(span, s.rev, n) }
+func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
 
 // viewAt returns a view at rev, or at head if rev is not positive. It runs its checks in etcd's order.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {

@@ -205,9 +205,9 @@ type yieldingContext struct {
 }
 
 // Err implements context.Context.
-func (p yieldingContext) Err() error {
-	p.s.yield()
-	return p.Context.Err()
+func (c yieldingContext) Err() error {
+	c.s.yield()
+	return c.Context.Err()
 }
 
 // commit writes the request's effects, and makes its changes visible to later requests. It cannot

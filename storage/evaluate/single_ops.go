@@ -272,10 +272,10 @@ func (r *request) loosen(g *Range) *Range {
 }
 
 // finish applies the Range's filters and limit to its result. It is called once the request's final revision is known.
-func (l *deferredFilter) finish() {
-	res := l.res
-	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(l.op, kv) })
-	if most := l.op.Limit; most > 0 && int64(len(res.KVs)) > most {
+func (f *deferredFilter) finish() {
+	res := f.res
+	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(f.op, kv) })
+	if most := f.op.Limit; most > 0 && int64(len(res.KVs)) > most {
 		res.KVs, res.More = res.KVs[:most], true
 	}
 }

@@ -17,15 +17,15 @@ type inputs struct {
 	calls []func()
 }
 
-func (l *inputs) reset() {
-	clear(l.proposals)
-	clear(l.reads)
-	clear(l.steps)
-	clear(l.applied)
-	clear(l.calls)
-	l.calls = l.calls[:0]
-	l.proposals, l.reads = l.proposals[:0], l.reads[:0]
-	l.steps, l.applied = l.steps[:0], l.applied[:0]
+func (in *inputs) reset() {
+	clear(in.proposals)
+	clear(in.reads)
+	clear(in.steps)
+	clear(in.applied)
+	clear(in.calls)
+	in.calls = in.calls[:0]
+	in.proposals, in.reads = in.proposals[:0], in.reads[:0]
+	in.steps, in.applied = in.steps[:0], in.applied[:0]
 }
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.

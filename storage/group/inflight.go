@@ -29,83 +29,83 @@ type inflightEntry struct {
 	applied func(index uint64)
 }
 
-func (f *inflightQueue) add(e inflightEntry) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.entries = append(f.entries, e)
-	f.bytes += len(e.data)
+func (q *inflightQueue) add(e inflightEntry) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.entries = append(q.entries, e)
+	q.bytes += len(e.data)
 }
 
 // size returns the number of entries in flight and their total size in bytes.
-func (f *inflightQueue) size() (entries, bytes int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return len(f.entries), f.bytes
+func (q *inflightQueue) size() (entries, bytes int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.entries), q.bytes
 }
 
 // next returns the data of the next entry to propose, or false if no entry can be proposed now.
-func (f *inflightQueue) next() ([]byte, bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.fed == len(f.entries) {
+func (q *inflightQueue) next() ([]byte, bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.fed == len(q.entries) {
 		return nil, false
 	}
-	e := &f.entries[f.fed]
+	e := &q.entries[q.fed]
 	// Large entries are proposed in pieces. Delay this piece if it would raise the proposed but unapplied bytes above
 	// maxFedBytes. The first entry in the queue is never delayed.
-	if e.cut && f.fed > 0 && f.fedBytes+len(e.data) > maxFedBytes {
+	if e.cut && q.fed > 0 && q.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}
-	f.fed++
-	f.fedBytes += len(e.data)
+	q.fed++
+	q.fedBytes += len(e.data)
 	return e.data, true
 }
 
 // hasUnproposed reports whether any entry has not been proposed yet.
-func (f *inflightQueue) hasUnproposed() bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.fed < len(f.entries)
+func (q *inflightQueue) hasUnproposed() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.fed < len(q.entries)
 }
 
 // rewind marks all entries as not proposed, so that inflightQueue.next starts again at the oldest entry.
-func (f *inflightQueue) rewind() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.fed, f.fedBytes = 0, 0
+func (q *inflightQueue) rewind() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.fed, q.fedBytes = 0, 0
 }
 
 // wait attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
 // returns false if no entry is in flight.
-func (f *inflightQueue) wait(ps []*Proposal) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.entries) == 0 {
+func (q *inflightQueue) wait(ps []*Proposal) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.entries) == 0 {
 		return false
 	}
-	last := &f.entries[len(f.entries)-1]
+	last := &q.entries[len(q.entries)-1]
 	last.waiting = append(last.waiting, ps...)
 	return true
 }
 
 // take removes the oldest entry if it has the given epoch, number and piece.
-func (f *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.entries) == 0 || f.entries[0].epoch != epoch || f.entries[0].number != number || f.entries[0].piece != piece {
+func (q *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.entries) == 0 || q.entries[0].epoch != epoch || q.entries[0].number != number || q.entries[0].piece != piece {
 		return inflightEntry{}, false
 	}
-	return f.takeLocked(), true
+	return q.takeLocked(), true
 }
 
-func (f *inflightQueue) takeLocked() inflightEntry {
-	e := f.entries[0]
-	f.entries[0] = inflightEntry{}
-	f.entries = f.entries[1:]
-	f.bytes -= len(e.data)
-	if f.fed > 0 {
-		f.fed--
-		f.fedBytes -= len(e.data)
+func (q *inflightQueue) takeLocked() inflightEntry {
+	e := q.entries[0]
+	q.entries[0] = inflightEntry{}
+	q.entries = q.entries[1:]
+	q.bytes -= len(e.data)
+	if q.fed > 0 {
+		q.fed--
+		q.fedBytes -= len(e.data)
 	}
 	return e
 }
@@ -115,24 +115,24 @@ func (f *inflightQueue) takeLocked() inflightEntry {
 //
 // The arguments describe the snapshot: it contains the epoch's entries up to and including number, and the first
 // stagedPieces pieces of the next entry.
-func (f *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if len(f.entries) == 0 || f.entries[0].epoch != epoch {
+func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.entries) == 0 || q.entries[0].epoch != epoch {
 		return inflightEntry{}, false
 	}
-	if e := &f.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(stagedPieces)) {
+	if e := &q.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(stagedPieces)) {
 		return inflightEntry{}, false
 	}
-	return f.takeLocked(), true
+	return q.takeLocked(), true
 }
 
 // fail drops all entries, fails their requests, and returns the number of callers that were still waiting.
-func (f *inflightQueue) fail(err error) (waited int) {
-	f.mu.Lock()
-	entries := f.entries
-	f.entries, f.bytes, f.fed, f.fedBytes = nil, 0, 0, 0
-	f.mu.Unlock()
+func (q *inflightQueue) fail(err error) (waited int) {
+	q.mu.Lock()
+	entries := q.entries
+	q.entries, q.bytes, q.fed, q.fedBytes = nil, 0, 0, 0
+	q.mu.Unlock()
 	for _, e := range entries {
 		for _, p := range e.waiting {
 			if p.ctx.Err() == nil {

@@ -36,12 +36,12 @@ type cut struct {
 }
 
 // bounds returns the ranges of engine keys from which c deletes versions.
-func (c *cut) bounds(a *Store) (all []engine.Range) {
-	for at, p := range a.classes.pieces {
+func (c *cut) bounds(st *Store) (all []engine.Range) {
+	for at, p := range st.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
 			continue
 		}
-		lower, upper := a.pieceBounds(c.slot, at)
+		lower, upper := st.pieceBounds(c.slot, at)
 		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) {
 			all[n-1].Upper = upper
 		} else {
@@ -53,11 +53,11 @@ func (c *cut) bounds(a *Store) (all []engine.Range) {
 
 // cut deletes the oldest versions in c.slot, a ten-minute period of the history. It returns false without an error if
 // it has to skip the deletion, for example because the disk is too full to rewrite the remaining versions.
-func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
-	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(a)
-	err = a.do(func() error {
+func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
+	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
+	err = st.do(func() error {
 		for _, r := range all {
-			n, err := a.db.EstimateDiskUsage(r.Lower, r.Upper)
+			n, err := st.db.EstimateDiskUsage(r.Lower, r.Upper)
 			if err != nil {
 				return err
 			}
@@ -67,7 +67,7 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	})
 	for _, r := range all {
 		if err == nil {
-			err = a.forEachRow(ctx, r, func(row *replacedRow) error {
+			err = st.forEachRow(ctx, r, func(row *replacedRow) error {
 				sizes.add(row.replacedBy, row.size)
 				return nil
 			})
@@ -77,30 +77,30 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 		return false, err
 	}
 	// A cut needs free disk space, because it rewrites the remaining versions before it frees anything.
-	if !a.hasSpace(uint64(disk)) {
+	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
 	rev := sizes.cutRevision(1 - float64(c.keep)/float64(max(disk, 1)))
-	if rev > a.cfg.Closed() {
+	if rev > st.cfg.Closed() {
 		return false, errBehind
 	}
-	since, err := a.latestTimeUpTo(rev)
+	since, err := st.latestTimeUpTo(rev)
 	if err != nil || rev == 0 || since.IsZero() {
 		return false, err
 	}
-	if err := a.noteCut(c, rev, since); err != nil {
+	if err := st.noteCut(c, rev, since); err != nil {
 		return false, err
 	}
-	a.cfg.Logger.Debug("deleting a part of the history", "from", c.slot.begin(), "up_to_revision", rev)
+	st.cfg.Logger.Debug("deleting a part of the history", "from", c.slot.begin(), "up_to_revision", rev)
 	defer func() {
-		a.cfg.Logger.Debug("deleted a part of the history", "from", c.slot.begin(), "error", err)
+		st.cfg.Logger.Debug("deleted a part of the history", "from", c.slot.begin(), "error", err)
 	}()
 	for _, r := range all {
-		if err := a.deleteReplaced(ctx, r, rev); err != nil {
+		if err := st.deleteReplaced(ctx, r, rev); err != nil {
 			return false, err
 		}
 		// Deleting rows frees no disk space until an LSM compaction runs, so force one.
-		if err := a.do(func() error { return a.db.Compact(ctx, r.Lower, r.Upper, false) }); err != nil {
+		if err := st.do(func() error { return st.db.Compact(ctx, r.Lower, r.Upper, false) }); err != nil {
 			return false, err
 		}
 	}
@@ -109,21 +109,21 @@ func (a *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 
 // noteCut records that the history may lack versions that were replaced at or before rev.
 // REQUIRES: revTime is at or after the time of rev.
-func (a *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
-	return a.do(func() error {
-		a.writeMu.Lock()
-		defer a.writeMu.Unlock()
-		return a.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
+func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
+	return st.do(func() error {
+		st.writeMu.Lock()
+		defer st.writeMu.Unlock()
+		return st.noteMissing(c.slot, revTime, func(class int) bool { return c.class < 0 || class == c.class }, rev)
 	})
 }
 
 // deleteReplaced deletes the versions that were replaced at or before rev.
-func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
+func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
 	deleteAll := func() error {
-		return a.do(func() error {
-			batch := a.db.NewBatch()
+		return st.do(func() error {
+			batch := st.db.NewBatch()
 			defer func() { _ = batch.Close() }()
 			for _, key := range keys {
 				if err := batch.Delete(key, nil); err != nil {
@@ -133,7 +133,7 @@ func (a *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) 
 			return batch.Commit(engine.NoSync)
 		})
 	}
-	err := a.forEachRow(ctx, in, func(row *replacedRow) error {
+	err := st.forEachRow(ctx, in, func(row *replacedRow) error {
 		if row.replacedBy > rev {
 			return nil
 		}
@@ -189,20 +189,20 @@ func (r *replacedRow) sameUserKey(other *replacedRow) bool {
 const rowsPerRead = 1 << 12
 
 // forEachRow calls fn for each version in a key range. The range must lie within one time [slot].
-func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
+func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
 		var rows []replacedRow
-		err := a.do(func() (err error) {
-			rows, next, err = a.rows(next, in.Upper)
+		err := st.do(func() (err error) {
+			rows, next, err = st.rows(next, in.Upper)
 			return err
 		})
 		if err != nil {
 			return err
 		}
 		// findReplacing reads the member's state, so it must not run after forEachRow has returned. Call it outside
-		// a.do, because a.do can return before its callback does if the database fails.
-		if err := a.findReplacing(&last, rows); err != nil {
+		// st.do, because st.do can return before its callback does if the database fails.
+		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
 		for i := range rows {
@@ -222,8 +222,8 @@ func (a *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replac
 
 // rows reads a batch of rows from the key range [lower, upper). It also returns the key at which the next batch starts,
 // or nil if no rows remain. It sets replacedBy only for tombstones.
-func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
-	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
+	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -249,7 +249,7 @@ func (a *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err 
 
 // findReplacing sets each row's replacedBy to the revision that replaced its version, or to an upper bound on that
 // revision. prev is the row that precedes rows[0].
-func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
+func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
 	var before []byte
@@ -274,7 +274,7 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		}
 		prev, before = row, key
 	}
-	for _, s := range a.stores {
+	for _, s := range st.stores {
 		if err := s.FillNewer(newest); err != nil {
 			return err
 		}
@@ -288,8 +288,8 @@ func (a *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 }
 
 // latestTimeUpTo returns the latest time that is recorded for any revision <= rev, or the zero time if it is unknown.
-func (a *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
-	for _, s := range a.stores {
+func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
+	for _, s := range st.stores {
 		last, ok, err := s.MomentOf(rev)
 		if err != nil {
 			return t, err

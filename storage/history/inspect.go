@@ -15,18 +15,18 @@ func OpenReadOnly(cfg Config) (*Store, error) {
 	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {
 		return nil, err
 	}
-	a := newStore(cfg)
-	err := a.do(func() (err error) {
-		a.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: a.fuse.Fatal})
+	st := newStore(cfg)
+	err := st.do(func() (err error) {
+		st.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: st.fuse.Fatal})
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := a.do(a.load); err != nil {
-		return nil, errors.Join(err, a.Close())
+	if err := st.do(st.load); err != nil {
+		return nil, errors.Join(err, st.Close())
 	}
-	return a, nil
+	return st, nil
 }
 
 // Verified is the result of Verify.
@@ -41,16 +41,16 @@ type Verified struct {
 
 // Verify reads all rows, and calls report for each violation of the layout. It returns an error if it cannot
 // read something.
-func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
-	err = a.do(func() error {
-		if err := engine.CheckLevels(a.db); err != nil {
+func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
+	err = st.do(func() error {
+		if err := engine.CheckLevels(st.db); err != nil {
 			return err
 		}
-		if err := a.verifyTables(report); err != nil {
+		if err := st.verifyTables(report); err != nil {
 			return err
 		}
 		steps := 0
-		err := each(a.db, tableVersions, func(key, row []byte) error {
+		err := each(st.db, tableVersions, func(key, row []byte) error {
 			at, version, err := splitRow(key, row)
 			if err != nil {
 				report(err.Error())
@@ -70,7 +70,7 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 			return nil
 		})
 		if err == nil {
-			err = each(a.db, tableUsage, func(key, row []byte) error {
+			err = each(st.db, tableUsage, func(key, row []byte) error {
 				if _, _, err := splitUsage(key, row); err != nil {
 					report(err.Error())
 				}
@@ -78,7 +78,7 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 			})
 		}
 		if err == nil {
-			v.Disk, err = a.diskUsage()
+			v.Disk, err = st.diskUsage()
 		}
 		return err
 	})
@@ -87,8 +87,8 @@ func (a *Store) Verify(ctx context.Context, report func(damage string)) (v Verif
 
 // verifyTables reports rows whose first byte names no known table (see doc.go), and coverage intervals that overlap or
 // are adjacent.
-func (a *Store) verifyTables(report func(damage string)) (err error) {
-	it, err := a.db.NewIter(nil)
+func (st *Store) verifyTables(report func(damage string)) (err error) {
+	it, err := st.db.NewIter(nil)
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (a *Store) verifyTables(report func(damage string)) (err error) {
 		}
 		ok = it.SeekGE(engine.AppendPrefix([]byte{table + 1}))
 	}
-	for g, of := range a.covered {
+	for g, of := range st.covered {
 		for i := 1; i < len(of); i++ {
 			if of[i].From <= of[i-1].To {
 				report(fmt.Sprintf("revisions %d to %d of group %d appear twice in the history's list of covered "+

@@ -12,17 +12,17 @@ import (
 // Keep makes the history receive the compacted versions of a group's store. From then on, [mvcc.Store.Scrub] copies
 // each version to the history before deleting it.
 // REQUIRES: no scrub has run yet.
-func (a *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
-	a.stores = append(a.stores, store)
-	store.SetKeeper(&keeper{a: a, group: g, store: store})
+func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
+	st.stores = append(st.stores, store)
+	store.SetKeeper(&keeper{history: st, group: g, store: store})
 }
 
 // keeper is the [mvcc.Keeper] that copies compacted versions to the history before they are deleted. It writes them
 // straight to table files, without buffering them in memory.
 type keeper struct {
-	a     *Store
-	group mvcc.GroupID
-	store *mvcc.Store
+	history *Store
+	group   mvcc.GroupID
+	store   *mvcc.Store
 
 	// from and to bound the current round of the scrub, which deletes the versions that were replaced at a revision in
 	// (from, to].
@@ -47,18 +47,18 @@ type keeper struct {
 
 // BeginRound implements mvcc.Keeper.
 func (k *keeper) BeginRound(from, to int64) {
-	a := k.a
-	if k.run.a != nil { // The previous round was too large, and is being retried.
+	st := k.history
+	if k.run.history != nil { // The previous round was too large, and is being retried.
 		_ = k.run.close()
-		a.drop(&k.run.run)
+		st.drop(&k.run.run)
 	}
 	*k = keeper{
-		a: a, group: k.group, store: k.store, from: from, to: to, covered: a.Covered(k.group), err: a.checkSpace(),
+		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
 		// Versions that were replaced at or before revision k.store.Scrubbed() may be missing from the history. An
 		// earlier scrub may have deleted them without copying them, for example while the history was turned off.
-		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(a.cfg.Clock.Now()),
+		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
-	k.run = newRunWriter(a)
+	k.run = newRunWriter(st)
 }
 
 // maxScrubBytes limits the bytes that are copied to the history in one round of a scrub (the deletion of compacted
@@ -67,7 +67,7 @@ const maxScrubBytes = 256 << 20
 
 // MaxRoundBytes implements mvcc.Keeper. It limits the bytes that [mvcc.Store.Scrub] passes to the history in one round,
 // so that the history can be trimmed between rounds.
-func (k *keeper) MaxRoundBytes() int64 { return min(k.a.MaxBytes()/4, maxScrubBytes) }
+func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
@@ -87,7 +87,7 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			// The group has had no write since the cluster began to record revision times, as can happen after a
 			// restore. The versions' times are unknown, so store them in the current slot. They may belong in an
 			// earlier slot, but ReadSince still finds them, because it reads all slots from the requested time onward.
-			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.a.checkHasTimes()
+			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
 		if from == rev {
@@ -112,7 +112,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
 	// After a crash, Scrub may pass in versions that the history already has. Skip them.
-	return k.err == nil && k.a.classes.keeps(k.a.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
+	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 
 // Keep implements mvcc.Keeper.
@@ -124,10 +124,10 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 
 // EndRound implements mvcc.Keeper.
 func (k *keeper) EndRound(to int64) {
-	a := k.a
+	st := k.history
 	defer func() { k.run = runWriter{} }()
 	k.err = errors.Join(k.err, k.run.close())
-	i := Interval{From: max(k.from, k.lastMissing), Since: a.cfg.Clock.Now()}
+	i := Interval{From: max(k.from, k.lastMissing), Since: st.cfg.Clock.Now()}
 	i.To = max(i.From, to)
 	if k.err == nil {
 		var m mvcc.Moment
@@ -137,10 +137,10 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		// Pass copies of the keeper's fields to a.add. If the database fails, a.do can return while a.add is still
+		// Pass copies of the keeper's fields to st.add. If the database fails, st.do can return while st.add is still
 		// running.
 		g, r := k.group, k.run.run
-		k.err = a.do(func() error { return a.add(g, i, &r) })
+		k.err = st.do(func() error { return st.add(g, i, &r) })
 	}
 	if k.err == nil {
 		return
@@ -148,21 +148,21 @@ func (k *keeper) EndRound(to int64) {
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
-		a.cfg.Logger.Info("not saving compacted key versions to the history: the cluster does not record revision timestamps yet",
+		st.cfg.Logger.Info("not saving compacted key versions to the history: the cluster does not record revision timestamps yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
-		a.Lost.Add(1)
-		a.cfg.Logger.Warn("cannot save compacted versions to the history; they are lost",
+		st.Lost.Add(1)
+		st.cfg.Logger.Warn("cannot save compacted versions to the history; they are lost",
 			"group", k.group, "above_revision", k.from, "up_to_revision", to, "error", k.err)
 	}
-	a.drop(&k.run.run)
+	st.drop(&k.run.run)
 }
 
 var errNoTimes = errors.New("history: no revision times were recorded, because a member ran an older version")
 
 // checkHasTimes returns errNoTimes unless some group has recorded a time.
-func (a *Store) checkHasTimes() error {
-	for _, s := range a.stores {
+func (st *Store) checkHasTimes() error {
+	for _, s := range st.stores {
 		if first, err := s.Moments(0, 1); err != nil || len(first) > 0 {
 			return err
 		}
@@ -173,16 +173,16 @@ func (a *Store) checkHasTimes() error {
 var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
 
 // checkSpace returns an error if the disk is nearly full or the database has failed.
-func (a *Store) checkSpace() error {
-	if !a.hasSpace(0) {
-		return errors.Join(errNoSpace, a.Err())
+func (st *Store) checkSpace() error {
+	if !st.hasSpace(0) {
+		return errors.Join(errNoSpace, st.Err())
 	}
-	return a.Err()
+	return st.Err()
 }
 
 // hasSpace reports whether leastSpace would remain free after writing the given number of bytes. It returns true if the
 // free space cannot be measured, because false would make its callers drop versions.
-func (a *Store) hasSpace(bytes uint64) bool {
-	left, _, known, err := engine.SpaceLeft(a.cfg.FS, a.cfg.Dir)
+func (st *Store) hasSpace(bytes uint64) bool {
+	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
 	return err != nil || !known || left >= leastSpace+bytes
 }

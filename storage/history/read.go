@@ -18,9 +18,9 @@ var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
 // NotKept returns the names of the resources in span for which the history is turned off. It omits
 // [route.EphemeralResources]. The name "*" stands for all resources that use the default history limits.
-func (a *Store) NotKept(span mvcc.Span) (names []string) {
-	for _, i := range a.classes.inSpan(span) {
-		if c := a.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
+func (st *Store) NotKept(span mvcc.Span) (names []string) {
+	for _, i := range st.classes.inSpan(span) {
+		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
 			names = append(names, cmp.Or(c.name, "*"))
 		}
 	}
@@ -29,8 +29,8 @@ func (a *Store) NotKept(span mvcc.Span) (names []string) {
 
 // Since returns how far back the history of span reaches, given the age and size limits. It returns the zero time if no
 // version has been deleted because of these limits yet. ok is false if the history is turned off for a part of span.
-func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
-	now := a.cfg.Clock.Now()
+func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
+	now := st.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
 		if forgotten.IsZero() {
 			return
@@ -44,51 +44,51 @@ func (a *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 	}
 	ok = true
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, i := range a.classes.inSpan(span) {
-		c := a.classes.all[i]
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, i := range st.classes.inSpan(span) {
+		c := st.classes.all[i]
 		if !c.keeps() {
 			ok = false
 			continue
 		}
-		later(a.forgotten[c.name], c.Limits)
+		later(st.forgotten[c.name], c.Limits)
 	}
 	// A resource may have had its own limits in an earlier configuration. Versions that were trimmed under those limits
 	// are still missing.
-	for name, t := range a.forgotten {
-		if _, own := a.classes.byName[name]; !own && name != "" && a.cfg.Limits.keeps() && a.classes.touches(name, span) {
-			later(t, a.cfg.Limits)
+	for name, t := range st.forgotten {
+		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
+			later(t, st.cfg.Limits)
 		}
 	}
 	return since, ok
 }
 
 // KeepsAny reports whether the history keeps the versions of any key in span.
-func (a *Store) KeepsAny(span mvcc.Span) bool {
-	return slices.ContainsFunc(a.classes.inSpan(span), func(i int) bool { return a.classes.all[i].keeps() })
+func (st *Store) KeepsAny(span mvcc.Span) bool {
+	return slices.ContainsFunc(st.classes.inSpan(span), func(i int) bool { return st.classes.all[i].keeps() })
 }
 
 // Horizon returns the time from which the history keeps the changes of a key. If the history is turned off for that
 // key, Horizon returns [Latest], a time in the far future.
-func (a *Store) Horizon(key []byte) time.Time {
-	c := a.classes.all[a.classes.pieces[a.classes.pieceOf(key)].class]
+func (st *Store) Horizon(key []byte) time.Time {
+	c := st.classes.all[st.classes.pieces[st.classes.pieceOf(key)].class]
 	if !c.keeps() {
 		return Latest
 	}
-	horizon := a.cfg.Clock.Now().Add(-c.Retention)
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if forgotten := a.forgotten[c.name]; forgotten.After(horizon) {
+	horizon := st.cfg.Clock.Now().Add(-c.Retention)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if forgotten := st.forgotten[c.name]; forgotten.After(horizon) {
 		return forgotten
 	}
 	return horizon
 }
 
 // ShortestRetention returns the shortest retention of the resources that have a history.
-func (a *Store) ShortestRetention() time.Duration {
+func (st *Store) ShortestRetention() time.Duration {
 	shortest := time.Duration(math.MaxInt64)
-	for _, c := range a.classes.all {
+	for _, c := range st.classes.all {
 		if c.keeps() {
 			shortest = min(shortest, c.Retention)
 		}
@@ -105,8 +105,8 @@ var ErrNextSlot = errors.New("history: skip to the next slot")
 // The history groups versions into ten-minute slots, by the time at which they were replaced. Read visits whole slots,
 // so it may also pass versions from just outside the period. Versions arrive ordered by slot, then by key, then newest
 // first. A version may arrive twice.
-func (a *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
-	return a.do(func() error { return a.read(ctx, span, slotOf(from), slotOf(to), fn) })
+func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
+	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
 // slack is how long before the requested time ReadSince starts to read. It allows for clock skew: if a sequencer's
@@ -115,23 +115,23 @@ const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may
 // also call fn for older versions. The zero time selects the whole history.
-func (a *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
+func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)
 	}
-	return a.Read(ctx, span, since, Latest, fn)
+	return st.Read(ctx, span, since, Latest, fn)
 }
 
-func (a *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn func(*mvcc.Version) error) (err error) {
-	a.mu.Lock()
-	slots := a.present
-	a.mu.Unlock()
+func (st *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn func(*mvcc.Version) error) (err error) {
+	st.mu.Lock()
+	slots := st.present
+	st.mu.Unlock()
 	first, _ := slices.BinarySearch(slots, from)
 	slots = slots[first:]
 	if span.Empty() || len(slots) == 0 || slots[0] > to {
 		return nil
 	}
-	it, err := a.db.NewIter(&engine.IterOptions{
+	it, err := st.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix(slots[0].table(nil, tableVersions)), UpperBound: engine.AppendPrefix((to + 1).table(nil, tableVersions)),
 	})
 	if err != nil {

@@ -21,7 +21,7 @@ type run struct {
 // runWriter writes the non-overlapping tables of a [run]. Each table holds the versions of only one time [slot] and one
 // [class] of keys. Expired versions can therefore be deleted as whole files.
 type runWriter struct {
-	a *Store
+	history *Store
 	run
 	table *engine.TableWriter // nil if none is open
 	// class, piece and resource describe the key of the last version added: its [class], the index of its key range in
@@ -35,8 +35,8 @@ type runWriter struct {
 	key       []byte // scratch
 }
 
-func newRunWriter(a *Store) runWriter {
-	return runWriter{a: a, run: run{usage: map[usageKey]*Usage{}}}
+func newRunWriter(st *Store) runWriter {
+	return runWriter{history: st, run: run{usage: map[usageKey]*Usage{}}}
 }
 
 func (w *runWriter) close() error {
@@ -53,8 +53,8 @@ func (w *runWriter) next() (err error) {
 	if err := w.close(); err != nil {
 		return err
 	}
-	path := w.a.cfg.FS.PathJoin(w.a.incoming(), fmt.Sprintf("%d.sst", w.a.tables.Add(1)))
-	if w.table, err = engine.NewTableWriter(w.a.db, w.a.cfg.FS, path); err == nil {
+	path := w.history.cfg.FS.PathJoin(w.history.incoming(), fmt.Sprintf("%d.sst", w.history.tables.Add(1)))
+	if w.table, err = engine.NewTableWriter(w.history.db, w.history.cfg.FS, path); err == nil {
 		w.paths = append(w.paths, path)
 	}
 	return err
@@ -67,12 +67,12 @@ const checkEvery = 32 << 20
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
-		if err := w.a.checkSpace(); err != nil {
+		if err := w.history.checkSpace(); err != nil {
 			return err
 		}
 	}
 	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
-	if class := w.a.classes.classOf(key, &w.piece); w.table == nil || class != w.class || isNew {
+	if class := w.history.classes.classOf(key, &w.piece); w.table == nil || class != w.class || isNew {
 		w.class = class
 		if err := w.next(); err != nil {
 			return err
@@ -81,7 +81,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	if isNew {
 		w.slots = append(w.slots, s)
 	}
-	if of := w.a.classes.resource(key); isNew || !bytes.Equal(of, w.resource) {
+	if of := w.history.classes.resource(key); isNew || !bytes.Equal(of, w.resource) {
 		w.resource = append(w.resource[:0], of...)
 		at := usageKey{s, string(of)}
 		if w.resourceUsage = w.usage[at]; w.resourceUsage == nil {
@@ -96,28 +96,28 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 }
 
 // drop removes the table files of a run that will not be ingested.
-func (a *Store) drop(r *run) {
+func (st *Store) drop(r *run) {
 	for _, path := range r.paths {
-		_ = a.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
+		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 
 // add ingests the tables of r into the database. It then records that the history covers the given interval of group
 // g's revisions.
-func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
-	a.writeMu.Lock()
-	defer a.writeMu.Unlock()
+func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
+	st.writeMu.Lock()
+	defer st.writeMu.Unlock()
 	if len(r.paths) > 0 {
-		a.addSlots(r.slots)
-		if err := a.db.Ingest(context.Background(), r.paths); err != nil {
+		st.addSlots(r.slots)
+		if err := st.db.Ingest(context.Background(), r.paths); err != nil {
 			return fmt.Errorf("history: cannot add old versions of keys to the database: %w", err)
 		}
 	}
-	batch := a.db.NewBatch()
+	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
-	a.mu.Lock()
-	now := maps.Clone(a.covered)
-	a.mu.Unlock()
+	st.mu.Lock()
+	now := maps.Clone(st.covered)
+	st.mu.Unlock()
 	var err error
 	now[g], err = cover(batch, g, now[g], done)
 	var added Usage
@@ -125,7 +125,7 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 		added.add(*u)
 		key := at.encode(done.To, g)
 		if err == nil {
-			err = a.addWritten(key, u)
+			err = st.addWritten(key, u)
 		}
 		if err == nil {
 			err = batch.Set(key, u.encode(), nil)
@@ -137,20 +137,20 @@ func (a *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	if err != nil {
 		return fmt.Errorf("history: cannot record which revisions are stored and how much space they use: %w", err)
 	}
-	a.mu.Lock()
-	a.covered = now
-	a.mu.Unlock()
-	a.Versions.Add(added.Versions)
-	a.Bytes.Add(added.Bytes)
-	a.grown.Store(true)
+	st.mu.Lock()
+	st.covered = now
+	st.mu.Unlock()
+	st.Versions.Add(added.Versions)
+	st.Bytes.Add(added.Bytes)
+	st.grown.Store(true)
 	return nil
 }
 
-// addSlots adds slots to a.present. It is called before their versions are ingested.
-func (a *Store) addSlots(more []slot) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	all := append(slices.Clone(a.present), more...)
+// addSlots adds slots to st.present. It is called before their versions are ingested.
+func (st *Store) addSlots(more []slot) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	all := append(slices.Clone(st.present), more...)
 	slices.Sort(all)
-	a.present = slices.Compact(all)
+	st.present = slices.Compact(all)
 }

@@ -104,9 +104,9 @@ var ErrFailed = errors.New("the history is unavailable until the member restarts
 // of its directory and creates a new one.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
-	a, err := open(cfg)
+	st, err := open(cfg)
 	if err == nil || !engine.IsDamage(err) && !errors.Is(err, errBadCoverage) {
-		return a, err
+		return st, err
 	}
 	aside := cfg.Dir + ".damaged"
 	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
@@ -128,63 +128,63 @@ func newStore(cfg Config) *Store {
 }
 
 // load reads the metadata that the Store caches in memory.
-func (a *Store) load() (err error) {
-	if a.covered, err = readIntervals(a.db); err == nil {
-		err = a.readForgotten()
+func (st *Store) load() (err error) {
+	if st.covered, err = readIntervals(st.db); err == nil {
+		err = st.readForgotten()
 	}
 	if err == nil {
-		a.present, err = a.slots()
+		st.present, err = st.slots()
 	}
 	return err
 }
 
 func open(cfg Config) (*Store, error) {
-	a := newStore(cfg)
+	st := newStore(cfg)
 	// An earlier process may have left unfinished tables.
-	if err := cfg.FS.RemoveAll(a.incoming()); err != nil {
+	if err := cfg.FS.RemoveAll(st.incoming()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
-	err := a.do(func() (err error) {
-		a.db, err = engine.Open(engine.Config{
+	err := st.do(func() (err error) {
+		st.db, err = engine.Open(engine.Config{
 			Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-			Logger: cfg.Logger, Fatal: a.fuse.Fatal, Clock: cfg.Clock,
+			Logger: cfg.Logger, Fatal: st.fuse.Fatal, Clock: cfg.Clock,
 		})
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	err = a.do(func() error {
-		if err := a.load(); err != nil {
+	err = st.do(func() error {
+		if err := st.load(); err != nil {
 			return err
 		}
-		return errors.Join(a.changeLimits(), cfg.FS.MkdirAll(a.incoming(), 0o700))
+		return errors.Join(st.changeLimits(), cfg.FS.MkdirAll(st.incoming(), 0o700))
 	})
 	if err != nil {
-		return nil, errors.Join(err, a.Close())
+		return nil, errors.Join(err, st.Close())
 	}
-	return a, nil
+	return st, nil
 }
 
 // incoming returns the directory in which tables are written before they are ingested.
-func (a *Store) incoming() string { return a.cfg.FS.PathJoin(a.cfg.Dir, "incoming") }
+func (st *Store) incoming() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "incoming") }
 
 // Err returns the failure of the database, or nil.
-func (a *Store) Err() error { return a.fuse.Err() }
+func (st *Store) Err() error { return st.fuse.Err() }
 
 // do calls fn, which uses the database. NB: fn may still run after do has returned an error.
-func (a *Store) do(fn func() error) error { return a.fuse.Do(fn) }
+func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
 // trimInterval is how often Run looks for expired versions to delete.
 const trimInterval = time.Minute
 
 // Run deletes expired versions until ctx is done.
-func (a *Store) Run(ctx context.Context) {
-	ticker := a.cfg.Clock.NewTicker(trimInterval)
+func (st *Store) Run(ctx context.Context) {
+	ticker := st.cfg.Clock.NewTicker(trimInterval)
 	defer ticker.Stop()
 	for {
-		for !a.tryTrim(ctx) {
-			soon := a.cfg.Clock.NewTimer(behindRetryDelay)
+		for !st.tryTrim(ctx) {
+			soon := st.cfg.Clock.NewTimer(behindRetryDelay)
 			select {
 			case <-ctx.Done():
 				soon.Stop()
@@ -209,35 +209,35 @@ const behindRetryDelay = 100 * time.Millisecond
 
 // tryTrim calls Trim. It returns false if the member must first replay more of its log ([errBehind]). The caller must
 // then try again.
-func (a *Store) tryTrim(ctx context.Context) bool {
-	err := a.Trim(ctx)
+func (st *Store) tryTrim(ctx context.Context) bool {
+	err := st.Trim(ctx)
 	if errors.Is(err, errBehind) {
 		return false
 	}
-	if err != nil && ctx.Err() == nil && a.Err() == nil {
-		a.cfg.Logger.Warn("cannot delete the oldest versions from the history", "error", err)
+	if err != nil && ctx.Err() == nil && st.Err() == nil {
+		st.cfg.Logger.Warn("cannot delete the oldest versions from the history", "error", err)
 	}
 	return true
 }
 
 // MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a scrub
 // ([mvcc.Store.Scrub]), which adds versions to the history. So the history never grows far beyond the limit.
-func (a *Store) MakeRoom(ctx context.Context) {
-	if !a.grown.Swap(false) {
+func (st *Store) MakeRoom(ctx context.Context) {
+	if !st.grown.Swap(false) {
 		return
 	}
-	if used, err := a.DiskUsage(); err == nil && int64(used) > a.MaxBytes() && !a.tryTrim(ctx) {
-		a.grown.Store(true)
+	if used, err := st.DiskUsage(); err == nil && int64(used) > st.MaxBytes() && !st.tryTrim(ctx) {
+		st.grown.Store(true)
 	}
 }
 
 // Close closes the history.
 // REQUIRES: no other call is running.
-func (a *Store) Close() error {
-	if a.Err() != nil {
+func (st *Store) Close() error {
+	if st.Err() != nil {
 		return nil // Closing a failed database could block forever.
 	}
-	return a.do(a.db.Close)
+	return st.do(st.db.Close)
 }
 
 // each calls fn for every row of a table.
@@ -261,24 +261,24 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 
 // Covered returns, in order, the intervals of g's revisions for which every replaced version was copied to the history.
 // Some of those versions may have been trimmed since.
-func (a *Store) Covered(g mvcc.GroupID) []Interval {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.covered[g]
+func (st *Store) Covered(g mvcc.GroupID) []Interval {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.covered[g]
 }
 
 // DiskUsage estimates the size of the versions on disk.
-func (a *Store) DiskUsage() (n uint64, err error) {
-	err = a.do(func() (err error) {
-		n, err = a.diskUsage()
+func (st *Store) DiskUsage() (n uint64, err error) {
+	err = st.do(func() (err error) {
+		n, err = st.diskUsage()
 		return err
 	})
 	return n, err
 }
 
 // MaxBytes returns the limit on the history's size on disk.
-func (a *Store) MaxBytes() int64 { return a.classes.maxBytes() }
+func (st *Store) MaxBytes() int64 { return st.classes.maxBytes() }
 
-func (a *Store) diskUsage() (uint64, error) {
-	return a.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
+func (st *Store) diskUsage() (uint64, error) {
+	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }

@@ -24,8 +24,8 @@ import (
 const retentionMargin = time.Minute
 
 // readForgotten reads the 'd' rows.
-func (a *Store) readForgotten() error {
-	return each(a.db, tableForgotten, func(key, row []byte) error {
+func (st *Store) readForgotten() error {
+	return each(st.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
 			return fmt.Errorf("%w: %x: %x", errBadCoverage, key, row)
 		}
@@ -33,7 +33,7 @@ func (a *Store) readForgotten() error {
 		if ms := binary.BigEndian.Uint64(row); ms > 0 {
 			t = time.UnixMilli(int64(ms))
 		}
-		a.forgotten[string(key[1:len(key)-1])] = t
+		st.forgotten[string(key[1:len(key)-1])] = t
 		return nil
 	})
 }
@@ -48,13 +48,13 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 
 // changeLimits updates each class's 'd' row to match the configured limits, which may have changed since the
 // history was last opened. A 'd' row holds the time before which the class may lack versions.
-func (a *Store) changeLimits() error {
-	now := a.cfg.Clock.Now()
+func (st *Store) changeLimits() error {
+	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
-		t, known := a.forgotten[class]
+		t, known := st.forgotten[class]
 		if !known {
-			t = a.forgotten[""] // A new class: its keys were in the default class ("") until now.
+			t = st.forgotten[""] // A new class: its keys were in the default class ("") until now.
 		}
 		if !does {
 			t = Latest
@@ -63,42 +63,42 @@ func (a *Store) changeLimits() error {
 		}
 		after[class] = t
 	}
-	for class := range a.forgotten {
-		keeps(class, a.cfg.Limits.keeps())
+	for class := range st.forgotten {
+		keeps(class, st.cfg.Limits.keeps())
 	}
-	for _, c := range a.classes.all {
+	for _, c := range st.classes.all {
 		keeps(c.name, c.keeps())
 	}
-	batch := a.db.NewBatch()
+	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	for class, t := range after {
 		if err := setForgotten(batch, class, t); err != nil {
 			return err
 		}
 	}
-	a.forgotten = after
+	st.forgotten = after
 	return batch.Commit(engine.Sync)
 }
 
 // Trim deletes expired versions. It also deletes the oldest ones if a size limit is exceeded, or the disk is
 // nearly full.
-func (a *Store) Trim(ctx context.Context) error {
-	a.trimMu.Lock()
-	defer a.trimMu.Unlock()
+func (st *Store) Trim(ctx context.Context) error {
+	st.trimMu.Lock()
+	defer st.trimMu.Unlock()
 	for skipCut := false; ; {
 		var c *cut
-		err := a.do(func() (err error) {
-			a.writeMu.Lock()
-			defer a.writeMu.Unlock()
-			if c, err = a.trim(ctx, skipCut); err == nil {
-				err = a.refreshSlots()
+		err := st.do(func() (err error) {
+			st.writeMu.Lock()
+			defer st.writeMu.Unlock()
+			if c, err = st.trim(ctx, skipCut); err == nil {
+				err = st.refreshSlots()
 			}
 			return err
 		})
 		if err == nil && c != nil {
 			var ok bool
-			if ok, err = a.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && a.Err() == nil {
-				a.cfg.Logger.Warn("cannot delete part of a time slot of the history; deleting the whole slot instead", "from", c.slot.begin(), "error", err)
+			if ok, err = st.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && st.Err() == nil {
+				st.cfg.Logger.Warn("cannot delete part of a time slot of the history; deleting the whole slot instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok
@@ -116,24 +116,24 @@ func (a *Store) Trim(ctx context.Context) error {
 // returns a [cut] that describes this part. The caller must then delete the part.
 //
 // If skipCut is set, trim deletes the first such slot whole instead of returning a cut, and continues.
-func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
-	slots, err := a.slots()
+func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
+	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
-	now := a.cfg.Clock.Now()
+	now := st.cfg.Clock.Now()
 	// firstKept[i] is the first slot to keep for class i.
-	firstKept := make([]slot, len(a.classes.all))
-	for i, c := range a.classes.all {
+	firstKept := make([]slot, len(st.classes.all))
+	for i, c := range st.classes.all {
 		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
 	}
 	var next *cut
-	for i, c := range a.classes.all {
+	for i, c := range st.classes.all {
 		if i > 0 && c.keeps() && next == nil {
-			if next, err = a.shorten(slots, firstKept, i, c.MaxBytes); err != nil {
+			if next, err = st.shorten(slots, firstKept, i, c.MaxBytes); err != nil {
 				return nil, err
 			}
 			if next != nil && skipCut {
@@ -141,27 +141,27 @@ func (a *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 			}
 		}
 	}
-	if err := a.forget(ctx, slots, firstKept); err != nil || next != nil {
+	if err := st.forget(ctx, slots, firstKept); err != nil || next != nil {
 		return next, err
 	}
-	return a.trimAll(ctx, slots, firstKept, skipCut)
+	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// refreshSlots refreshes a.present from the database.
-func (a *Store) refreshSlots() error {
-	slots, err := a.slots()
+// refreshSlots refreshes st.present from the database.
+func (st *Store) refreshSlots() error {
+	slots, err := st.slots()
 	if err != nil {
 		return err
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.present = slots
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.present = slots
 	return nil
 }
 
 // slots returns the slots that have versions, in order.
-func (a *Store) slots() (all []slot, err error) {
-	it, err := a.db.NewIter(&engine.IterOptions{
+func (st *Store) slots() (all []slot, err error) {
+	it, err := st.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
 	})
 	if err != nil {
@@ -178,15 +178,15 @@ func (a *Store) slots() (all []slot, err error) {
 // shorten applies the size limit maxBytes to one [class] of keys. It advances firstKept[class], the oldest time [slot]
 // to keep, until the remaining versions fit. If the oldest kept slot must be deleted in part, shorten returns a [cut]
 // for that part.
-func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
+func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
-		for at, p := range a.classes.pieces {
+		for at, p := range st.classes.pieces {
 			if p.class != class {
 				continue
 			}
-			piece, err := a.db.EstimateDiskUsage(a.pieceBounds(slots[i], at))
+			piece, err := st.db.EstimateDiskUsage(st.pieceBounds(slots[i], at))
 			if err != nil {
 				return nil, err
 			}
@@ -206,10 +206,10 @@ func (a *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int6
 }
 
 // pieceBounds returns the range of engine keys for one [piece] (a range of user keys) in time slot s.
-func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
-	lower = s.versionsKey(nil, []byte(a.classes.pieces[piece].start))
-	if piece+1 < len(a.classes.pieces) {
-		return lower, s.versionsKey(nil, []byte(a.classes.pieces[piece+1].start))
+func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
+	lower = s.versionsKey(nil, []byte(st.classes.pieces[piece].start))
+	if piece+1 < len(st.classes.pieces) {
+		return lower, s.versionsKey(nil, []byte(st.classes.pieces[piece+1].start))
 	}
 	_, upper = s.bounds()
 	return lower, upper
@@ -217,23 +217,23 @@ func (a *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 
 // forget deletes the expired versions in the given time slots. Each [class] of keys has its own cutoff: its versions
 // have expired in all slots before firstKept[class].
-func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
+func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		// Adjacent key ranges (see [piece]) may all have expired in this slot. Delete them together, as one span.
-		for from := 0; from < len(a.classes.pieces); from++ {
+		for from := 0; from < len(st.classes.pieces); from++ {
 			to := from
-			for to < len(a.classes.pieces) && s < firstKept[a.classes.pieces[to].class] {
+			for to < len(st.classes.pieces) && s < firstKept[st.classes.pieces[to].class] {
 				to++
 			}
 			if to == from {
 				continue
 			}
-			lower, _ := a.pieceBounds(s, from)
-			_, upper := a.pieceBounds(s, to-1)
-			if err := a.excise(ctx, s, firstKept, lower, upper); err != nil {
+			lower, _ := st.pieceBounds(s, from)
+			_, upper := st.pieceBounds(s, to-1)
+			if err := st.excise(ctx, s, firstKept, lower, upper); err != nil {
 				return err
 			}
 			from = to
@@ -244,8 +244,8 @@ func (a *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 
 // excise deletes the versions in the key range [lower, upper) of time slot s. It first records that the history may be
 // incomplete for that slot. It does nothing if the range is empty.
-func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
-	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
+	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
 	}
@@ -253,56 +253,56 @@ func (a *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upp
 	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
 		return err
 	}
-	if err := a.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
+	if err := st.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
-	a.cfg.Logger.Debug("deleting a part of the history", "from", s.begin())
-	err = a.db.Excise(ctx, lower, upper)
-	a.cfg.Logger.Debug("deleted a part of the history", "from", s.begin(), "error", err)
+	st.cfg.Logger.Debug("deleting a part of the history", "from", s.begin())
+	err = st.db.Excise(ctx, lower, upper)
+	st.cfg.Logger.Debug("deleted a part of the history", "from", s.begin(), "error", err)
 	return err
 }
 
 // noteMissing records that the history may be incomplete before the given time. It does so for each [class] of keys for
 // which match returns true. It also deletes the usage rows of these classes in time slot s, up to revision rev.
 //
-// REQUIRES: a.writeMu is held.
-func (a *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
-	batch := a.db.NewBatch()
+// REQUIRES: st.writeMu is held.
+func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
+	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	noted := map[string]time.Time{}
-	a.mu.Lock()
-	for name, t := range a.forgotten {
+	st.mu.Lock()
+	for name, t := range st.forgotten {
 		// A resource that no longer has its own limits is not in byName. The lookup then yields 0, the default class.
-		if match(a.classes.byName[name]) && t.Before(until) {
+		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
 	}
-	a.mu.Unlock()
+	st.mu.Unlock()
 	for name, t := range noted {
 		if err := setForgotten(batch, name, t); err != nil {
 			return err
 		}
 	}
-	if err := a.forgetUsage(batch, s, match, rev); err != nil {
+	if err := st.forgetUsage(batch, s, match, rev); err != nil {
 		return err
 	}
 	if err := batch.Commit(engine.Sync); err != nil {
 		return err
 	}
-	a.mu.Lock()
+	st.mu.Lock()
 	for name, t := range noted {
-		a.forgotten[name] = t
+		st.forgotten[name] = t
 	}
-	a.mu.Unlock()
-	a.Slots.Add(1)
+	st.mu.Unlock()
+	st.Slots.Add(1)
 	return nil
 }
 
 // forgetUsage deletes the [Usage] rows of time slot s up to revision rev. It deletes a resource's rows only if match
 // returns true for the resource's [class].
-func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
+func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
-	it, err := a.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err
 	}
@@ -313,9 +313,9 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) b
 		}
 		_, to, _, _ := engine.SplitVersion(it.Key())
 		name := of.resource
-		class, own := a.classes.byName[name]
+		class, own := st.classes.byName[name]
 		if name == "" {
-			class, own = a.classes.byName[Other]
+			class, own = st.classes.byName[Other]
 		}
 		if !own {
 			class = 0
@@ -331,19 +331,19 @@ func (a *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) b
 // of all keys, one time [slot] at a time, oldest first.
 //
 // If only part of a slot needs to go, trimAll stops and returns that part as a [cut]. See [Store.trim] for skipCut.
-func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
-	most := a.MaxBytes()
+func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
+	most := st.MaxBytes()
 	for _, s := range slots {
-		used, err := a.diskUsage()
+		used, err := st.diskUsage()
 		if err != nil {
 			return nil, err
 		}
-		hasSpace := a.hasSpace(0)
+		hasSpace := st.hasSpace(0)
 		if int64(used) <= most && hasSpace || used == 0 {
 			return nil, nil
 		}
 		if hasSpace && !skipCut {
-			n, err := a.db.EstimateDiskUsage(s.bounds())
+			n, err := st.db.EstimateDiskUsage(s.bounds())
 			if err != nil {
 				return nil, err
 			}
@@ -355,7 +355,7 @@ func (a *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bo
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)
 		}
-		if err := a.forget(ctx, []slot{s}, firstKept); err != nil {
+		if err := st.forget(ctx, []slot{s}, firstKept); err != nil {
 			return nil, err
 		}
 	}

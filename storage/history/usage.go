@@ -62,8 +62,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 
 // addWritten adds to u the counts that are already stored in the usage row at key, if any. The row exists if an earlier
 // scrub ended at the same revision, which can happen after this member has received a snapshot.
-func (a *Store) addWritten(key []byte, u *Usage) error {
-	row, closer, err := a.db.Get(key)
+func (st *Store) addWritten(key []byte, u *Usage) error {
+	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
 		return nil
 	}
@@ -77,15 +77,15 @@ func (a *Store) addWritten(key []byte, u *Usage) error {
 
 // Usage returns the usage of each resource, and the total size on disk. The map is keyed by the resource's path below
 // the prefix. Keys outside any Kubernetes resource count under "".
-func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
+func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
-	err = a.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
+	err = st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
 		u := all[resource]
 		u.add(more)
 		all[resource] = u
 	})
 	if err == nil {
-		disk, err = a.DiskUsage()
+		disk, err = st.DiskUsage()
 	}
 	if err != nil {
 		return nil, 0, err
@@ -95,9 +95,9 @@ func (a *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, e
 
 // UsageOverTime calls fn with the usage of each resource in each period [begin, begin+Step). A version counts in the
 // period in which it was replaced. fn may get several calls for the same resource and period.
-func (a *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
-	return a.do(func() error {
-		return each(a.db, tableUsage, func(key, row []byte) error {
+func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
+	return st.do(func() error {
+		return each(st.db, tableUsage, func(key, row []byte) error {
 			at, u, err := splitUsage(key, row)
 			if err == nil {
 				fn(at.slot.begin(), at.resource, u)

@@ -145,11 +145,11 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 
 // releaseAnswers completes each forwarded write once this member has applied everything up to the write's revision.
 func (wp *writePath) releaseAnswers() {
-	shown := wp.pending.takeUpTo(wp.backend.line.Closed())
-	for _, p := range shown {
+	ready := wp.pending.takeUpTo(wp.backend.line.Closed())
+	for _, p := range ready {
 		wp.trace(p.Context()).Mark(tracing.Ready)
 	}
-	group.Finish(shown...)
+	group.Finish(ready...)
 }
 
 // failAnswers fails all pending answers. It is called when the member stops.
@@ -171,48 +171,48 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon records that f's caller has stopped waiting, so that f can be dropped from u.list. Otherwise abandoned writes
-// would pile up while this member's disk stalls.
-func (u *pendingAnswers) abandon(f *forwarded) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+// abandon records that f's caller has stopped waiting, so that f can be dropped from pa.list. Otherwise abandoned
+// writes would pile up while this member's disk stalls.
+func (pa *pendingAnswers) abandon(f *forwarded) {
+	pa.mu.Lock()
+	defer pa.mu.Unlock()
 	f.abandoned = true
 	// Removing writes takes a pass over the whole list, so wait until about half of them are abandoned.
-	if u.abandoned++; u.abandoned > len(u.list)/2 {
-		u.list, u.abandoned = slices.DeleteFunc(u.list, isAbandoned), 0
+	if pa.abandoned++; pa.abandoned > len(pa.list)/2 {
+		pa.list, pa.abandoned = slices.DeleteFunc(pa.list, isAbandoned), 0
 	}
 }
 
 func byRevision(a, b *forwarded) int { return cmp.Compare(a.revision, b.revision) }
 
-func (u *pendingAnswers) add(fs []*forwarded) {
-	u.mu.Lock()
-	defer u.mu.Unlock()
+func (pa *pendingAnswers) add(fs []*forwarded) {
+	pa.mu.Lock()
+	defer pa.mu.Unlock()
 	if fs = slices.DeleteFunc(fs, isAbandoned); len(fs) == 0 {
 		return
 	}
-	sorted := len(u.list) == 0 || u.list[len(u.list)-1].revision <= fs[0].revision
-	u.list = append(u.list, fs...)
+	sorted := len(pa.list) == 0 || pa.list[len(pa.list)-1].revision <= fs[0].revision
+	pa.list = append(pa.list, fs...)
 	if !sorted || !slices.IsSortedFunc(fs, byRevision) {
-		slices.SortFunc(u.list, byRevision)
+		slices.SortFunc(pa.list, byRevision)
 	}
 }
 
 // takeUpTo removes and returns the writes whose answers carry the given revision or a lower one.
-func (u *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	var shown []*group.Proposal
-	for _, f := range u.list {
+func (pa *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
+	pa.mu.Lock()
+	defer pa.mu.Unlock()
+	var ready []*group.Proposal
+	for _, f := range pa.list {
 		if f.revision > revision {
 			break
 		}
-		shown = append(shown, f.proposal)
+		ready = append(ready, f.proposal)
 	}
-	rest := copy(u.list, u.list[len(shown):])
-	clear(u.list[rest:])
-	u.list = u.list[:rest]
-	return shown
+	rest := copy(pa.list, pa.list[len(ready):])
+	clear(pa.list[rest:])
+	pa.list = pa.list[:rest]
+	return ready
 }
 
 // serveBatch receives the calls of one frame from another member. It submits the short writes as one batch. Every

@@ -24,13 +24,13 @@ func newHistoryMetrics() historyMetrics {
 	}
 }
 
-func (d historyMetrics) describe(ch chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{d.versions, d.bytes, d.lost, d.slots, d.disk, d.limit, d.failed} {
+func (m historyMetrics) describe(ch chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{m.versions, m.bytes, m.lost, m.slots, m.disk, m.limit, m.failed} {
 		ch <- desc
 	}
 }
 
-func (d historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, diskBytes uint64) {
+func (m historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, diskBytes uint64) {
 	if kh.cfg.History == nil {
 		return
 	}
@@ -41,15 +41,15 @@ func (d historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, dis
 	if kh.usable() == nil {
 		failed = 1
 	}
-	send(d.failed, prometheus.GaugeValue, failed)
+	send(m.failed, prometheus.GaugeValue, failed)
 	a := kh.store
 	if a == nil {
 		return
 	}
-	send(d.versions, prometheus.CounterValue, a.Versions.Load())
-	send(d.bytes, prometheus.CounterValue, a.Bytes.Load())
-	send(d.lost, prometheus.CounterValue, a.Lost.Load())
-	send(d.slots, prometheus.CounterValue, a.Slots.Load())
-	send(d.disk, prometheus.GaugeValue, int64(diskBytes))
-	send(d.limit, prometheus.GaugeValue, a.MaxBytes())
+	send(m.versions, prometheus.CounterValue, a.Versions.Load())
+	send(m.bytes, prometheus.CounterValue, a.Bytes.Load())
+	send(m.lost, prometheus.CounterValue, a.Lost.Load())
+	send(m.slots, prometheus.CounterValue, a.Slots.Load())
+	send(m.disk, prometheus.GaugeValue, int64(diskBytes))
+	send(m.limit, prometheus.GaugeValue, a.MaxBytes())
 }

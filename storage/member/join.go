@@ -134,15 +134,15 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 }
 
 // has reports whether any member in the answer has one of the given peer URLs.
-func (a joinResponse) has(urls []string) bool {
-	return slices.ContainsFunc(a.Members, func(m Info) bool {
+func (r joinResponse) has(urls []string) bool {
+	return slices.ContainsFunc(r.Members, func(m Info) bool {
 		return slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(urls, u) })
 	})
 }
 
 // othersThan returns the peer URLs of all members except id.
-func (a joinResponse) othersThan(id uint64) (urls []string) {
-	for _, m := range a.Members {
+func (r joinResponse) othersThan(id uint64) (urls []string) {
+	for _, m := range r.Members {
 		if m.ID != id {
 			urls = append(urls, m.PeerURLs...)
 		}

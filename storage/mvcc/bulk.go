@@ -82,10 +82,10 @@ type bulkDeletes []*bulkDelete
 
 // deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written at
 // revision mod. getLease returns the version's lease, and is called only if needed.
-func (l bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
+func (bd bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: mod}
 	known := false
-	for _, d := range l {
+	for _, d := range bd {
 		if d.Rev.Main > upTo {
 			break
 		}
@@ -104,14 +104,14 @@ func (l bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64
 }
 
 // deletesHead is like bulkDeletes.deletes, for a version whose Head is already known.
-func (l bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
-	return l.next(key, h, upTo) != 0
+func (bd bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
+	return bd.next(key, h, upTo) != 0
 }
 
 // next returns the revision of the first BulkDelete that deletes the given version. It ignores BulkDeletes after
 // revision upTo, and returns 0 if it finds none.
-func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
-	for _, d := range l {
+func (bd bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
+	for _, d := range bd {
 		if d.Rev.Main > upTo {
 			break
 		}
@@ -122,31 +122,31 @@ func (l bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in l may need the lease attachment ('a' row) of the given lease and key. A
+// mayUseRow reports whether a BulkDelete in bd may need the lease attachment ('a' row) of the given lease and key. A
 // BulkDelete that revokes a lease reads these rows to find the lease's keys.
-func (l bulkDeletes) mayUseRow(lease int64, key []byte) bool {
-	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
+func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
+	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether a BulkDelete in l still needs the row that attaches key to lease. Unlike mayUseRow, it ignores
+// needs reports whether a BulkDelete in bd still needs the row that attaches key to lease. Unlike mayUseRow, it ignores
 // a BulkDelete that has already processed key.
 //
 // REQUIRES: Store.commitMu is held.
-func (l bulkDeletes) needs(lease int64, key []byte) bool {
-	return slices.ContainsFunc(l, func(d *bulkDelete) bool {
+func (bd bulkDeletes) needs(lease int64, key []byte) bool {
+	return slices.ContainsFunc(bd, func(d *bulkDelete) bool {
 		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
 	})
 }
 
-// mayDetach reports whether a BulkDelete in l may have deleted key while the key was attached to lease. If so,
+// mayDetach reports whether a BulkDelete in bd may have deleted key while the key was attached to lease. If so,
 // the key's lease attachment (its 'a' row) may be stale.
-func (l bulkDeletes) mayDetach(lease int64, key []byte) bool {
-	return slices.ContainsFunc(l, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
+func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
+	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
 // The in method returns the BulkDeletes that may delete keys in span at or before revision upTo.
-func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
-	for _, d := range l {
+func (bd bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
+	for _, d := range bd {
 		if d.Rev.Main <= upTo && d.Touches(span) {
 			some = append(some, d)
 		}
@@ -155,12 +155,12 @@ func (l bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 }
 
 // before returns the BulkDeletes whose main revision is below the given one.
-func (l bulkDeletes) before(main int64) bulkDeletes {
+func (bd bulkDeletes) before(main int64) bulkDeletes {
 	n := 0
-	for n < len(l) && l[n].Rev.Main < main {
+	for n < len(bd) && bd[n].Rev.Main < main {
 		n++
 	}
-	return l[:n]
+	return bd[:n]
 }
 
 // pending returns the BulkDeletes whose tombstones are not all written yet. The list is immutable.
@@ -203,10 +203,10 @@ func (s *Store) addIngestedBulk(more bulkDeletes) {
 	s.setPending(slices.CompactFunc(l, func(a, b *bulkDelete) bool { return a.Rev == b.Rev }))
 }
 
-func (s *Store) setPending(l bulkDeletes) {
-	s.bulk.Store(&l)
+func (s *Store) setPending(bd bulkDeletes) {
+	s.bulk.Store(&bd)
 	n := int64(0)
-	for _, d := range l {
+	for _, d := range bd {
 		n += d.Keys - d.written
 	}
 	s.missingTombstones.Store(n)
@@ -293,7 +293,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 }
 
 // viewBulk returns the BulkDeletes that are pending in the view of the given iterator.
-func (s *Store) viewBulk(it *engine.Iterator) (l bulkDeletes, err error) {
+func (s *Store) viewBulk(it *engine.Iterator) (bd bulkDeletes, err error) {
 	lower, upper := s.group.bounds(tableBulk)
 	rows, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
@@ -309,9 +309,9 @@ func (s *Store) viewBulk(it *engine.Iterator) (l bulkDeletes, err error) {
 		if err != nil {
 			return nil, err
 		}
-		l = append(l, d)
+		bd = append(bd, d)
 	}
-	return l, rows.Error()
+	return bd, rows.Error()
 }
 
 // loadBulk loads the pending BulkDeletes from their rows.

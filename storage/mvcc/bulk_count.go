@@ -27,28 +27,28 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates n after key has changed from version prev to version cur. prevLive and curLive report whether the
+// Change updates sel after key has changed from version prev to version cur. prevLive and curLive report whether the
 // key exists before and after the change.
-func (n *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
+func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
 	case has && !had:
-		n.Keys++
-		n.KeyBytes += int64(len(key))
-		n.add(key)
+		sel.Keys++
+		sel.KeyBytes += int64(len(key))
+		sel.add(key)
 	case had && !has:
-		n.Keys--
-		n.KeyBytes -= int64(len(key))
+		sel.Keys--
+		sel.KeyBytes -= int64(len(key))
 	}
 }
 
 // add extends [First, Last] to include key.
-func (n *Selected) add(key []byte) {
-	if n.First == nil || bytes.Compare(key, n.First) < 0 {
-		n.First = bytes.Clone(key)
+func (sel *Selected) add(key []byte) {
+	if sel.First == nil || bytes.Compare(key, sel.First) < 0 {
+		sel.First = bytes.Clone(key)
 	}
-	if n.Last == nil || bytes.Compare(key, n.Last) > 0 {
-		n.Last = bytes.Clone(key)
+	if sel.Last == nil || bytes.Compare(key, sel.Last) > 0 {
+		sel.Last = bytes.Clone(key)
 	}
 }
 

@@ -20,13 +20,13 @@ type statCounters struct {
 	puts, deletes, putBytes, scrubbed atomic.Int64
 }
 
-func (t *statCounters) add(b *Batch) {
+func (c *statCounters) add(b *Batch) {
 	if b.puts > 0 {
-		t.puts.Add(b.puts)
-		t.putBytes.Add(b.putBytes)
+		c.puts.Add(b.puts)
+		c.putBytes.Add(b.putBytes)
 	}
 	if b.deletes > 0 {
-		t.deletes.Add(b.deletes)
+		c.deletes.Add(b.deletes)
 	}
 }
 

@@ -59,72 +59,72 @@ type batcher struct {
 func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
 // read fills b with the next revisions. It leaves b empty when none remain.
-func (r *batcher) read(b *rowBatch) error {
-	if r.next == len(r.backlog) && !r.ended {
-		if err := r.refill(); err != nil {
+func (bt *batcher) read(b *rowBatch) error {
+	if bt.next == len(bt.backlog) && !bt.ended {
+		if err := bt.refill(); err != nil {
 			return err
 		}
 	}
-	for n := min(r.rows, len(r.backlog)-r.next); ; n = r.rows {
-		fits, err := r.fetch(b, r.backlog[r.next:r.next+n])
+	for n := min(bt.rows, len(bt.backlog)-bt.next); ; n = bt.rows {
+		fits, err := bt.fetch(b, bt.backlog[bt.next:bt.next+n])
 		if err != nil {
 			return err
 		}
 		if fits {
-			r.next += n
+			bt.next += n
 			break
 		}
-		r.rows = n / 2
+		bt.rows = n / 2
 	}
 	if len(b.data) < maxBatchBytes/2 {
-		r.rows = min(2*r.rows, maxBatchRows)
+		bt.rows = min(2*bt.rows, maxBatchRows)
 	}
 	return nil
 }
 
-// refill replaces r.backlog with the next revisions from the revision index.
-func (r *batcher) refill() error {
-	r.backlog, r.next, r.keys = r.backlog[:0], 0, r.keys[:0]
-	for len(r.backlog) < r.rows {
-		if !r.w.next() {
-			r.ended = true
-			return r.w.err
+// refill replaces bt.backlog with the next revisions from the revision index.
+func (bt *batcher) refill() error {
+	bt.backlog, bt.next, bt.keys = bt.backlog[:0], 0, bt.keys[:0]
+	for len(bt.backlog) < bt.rows {
+		if !bt.w.next() {
+			bt.ended = true
+			return bt.w.err
 		}
-		row := batchRow{rev: r.w.rev, store: r.w.cur.number, key: len(r.keys)}
-		r.keys = append(r.keys, r.w.key...)
-		row.rec = len(r.keys)
-		r.backlog = append(r.backlog, row)
+		row := batchRow{rev: bt.w.rev, store: bt.w.cur.number, key: len(bt.keys)}
+		bt.keys = append(bt.keys, bt.w.key...)
+		row.rec = len(bt.keys)
+		bt.backlog = append(bt.backlog, row)
 	}
 	return nil
 }
 
 // fetch reads the key and the stored version (the 'k' row, see doc.go) of each given revision into b. It returns false
 // if they do not fit in one batch.
-func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
+func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
-	key := func(i int) []byte { return r.keys[rows[i].key:rows[i].rec] }
-	r.order = r.order[:0]
+	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }
+	bt.order = bt.order[:0]
 	for i := range rows {
-		r.order = append(r.order, i)
+		bt.order = append(bt.order, i)
 	}
-	slices.SortFunc(r.order, func(i, j int) int {
+	slices.SortFunc(bt.order, func(i, j int) int {
 		if c := cmp.Compare(rows[i].store, rows[j].store); c != 0 {
 			return c
 		}
 		// Sort each key's versions newest first, which is the order in which they are stored.
 		return cmp.Or(bytes.Compare(key(i), key(j)), cmp.Compare(j, i))
 	})
-	for n, i := range r.order {
+	for n, i := range bt.order {
 		if n%stepsPerCheck == 0 {
-			if err := r.w.ctx.Err(); err != nil {
+			if err := bt.w.ctx.Err(); err != nil {
 				return false, err
 			}
 		}
-		data, err := r.w.dataOf(&r.w.stores[rows[i].store])
+		data, err := bt.w.dataOf(&bt.w.stores[rows[i].store])
 		if err != nil {
 			return false, err
 		}
-		rec, err := r.row(data, &rows[i], key(i))
+		rec, err := bt.row(data, &rows[i], key(i))
 		if err != nil {
 			return false, err
 		}
@@ -142,9 +142,9 @@ func (r *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 }
 
 // row returns the data row (see tableData) of key at revision at.rev. The result is valid until the iterator moves.
-func (r *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
-	r.seek = r.w.stores[at.store].store.group.dataKey(r.seek[:0], key, at.rev)
-	if !data.SeekGE(r.seek) || string(data.Key()) != string(r.seek) {
+func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
+	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)
+	if !data.SeekGE(bt.seek) || string(data.Key()) != string(bt.seek) {
 		if err := data.Error(); err != nil {
 			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}

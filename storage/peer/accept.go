@@ -103,7 +103,7 @@ func (acceptedConn) AuthType() string { return "peer" }
 
 // ServerHandshake completes the TLS handshake, if there is one. The handshake cannot hang, because gRPC has set a
 // deadline on c.
-func (d *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (sc *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	inner := c
 	if l, ok := c.(*limitedConn); ok {
 		inner = l.Conn
@@ -114,8 +114,8 @@ func (d *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.A
 		if err := t.Handshake(); err != nil {
 			// Pass the constant errHandshake, because refusals.allow detects repeats by comparing error texts. The text
 			// of err contains times and ports, and would rarely repeat.
-			if skipped, ok := d.t.refusals.allow(d.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
-				d.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
+			if skipped, ok := sc.t.refusals.allow(sc.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
+				sc.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
 			}
 			return nil, nil, err
@@ -135,7 +135,7 @@ func (*serverCredentials) ClientHandshake(context.Context, string, net.Conn) (ne
 func (*serverCredentials) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
 // Clone returns its receiver.
-func (d *serverCredentials) Clone() credentials.TransportCredentials { return d }
+func (sc *serverCredentials) Clone() credentials.TransportCredentials { return sc }
 
 // OverrideServerName does nothing. It applies only to clients.
 func (*serverCredentials) OverrideServerName(string) error { return nil }

@@ -127,29 +127,29 @@ func newQueueCollector(t *Transport) *queueCollector {
 }
 
 // Describe implements prometheus.Collector.
-func (f *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	f.bytes.Describe(ch)
-	f.records.Describe(ch)
-	f.calls.Describe(ch)
+func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
+	c.bytes.Describe(ch)
+	c.records.Describe(ch)
+	c.calls.Describe(ch)
 }
 
 // Collect implements prometheus.Collector.
-func (f *queueCollector) Collect(ch chan<- prometheus.Metric) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.bytes.Reset()
-	f.records.Reset()
-	f.calls.Reset()
-	for id, p := range *f.t.peers.Load() {
+func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.bytes.Reset()
+	c.records.Reset()
+	c.calls.Reset()
+	for id, p := range *c.t.peers.Load() {
 		to := formatID(id)
-		bytes, records, calls := f.bytes.WithLabelValues(to), f.records.WithLabelValues(to), f.calls.WithLabelValues(to)
+		bytes, records, calls := c.bytes.WithLabelValues(to), c.records.WithLabelValues(to), c.calls.WithLabelValues(to)
 		if s := p.session.Load(); s != nil {
 			bytes.Set(float64(s.out.bytes.Load()))
 			records.Set(float64(s.out.messages.Load()))
 			calls.Set(float64(s.calls.len()))
 		}
 	}
-	f.bytes.Collect(ch)
-	f.records.Collect(ch)
-	f.calls.Collect(ch)
+	c.bytes.Collect(ch)
+	c.records.Collect(ch)
+	c.calls.Collect(ch)
 }

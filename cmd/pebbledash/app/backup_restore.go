@@ -135,13 +135,13 @@ func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string
 	var unreadable []string
 	err = withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
-			a := historyReader{head: &historypb.Head{From: p.Revision, To: p.Revision}}
-			a.local = func(t target, fn func(*historypb.Version) error) error {
+			hr := historyReader{head: &historypb.Head{From: p.Revision, To: p.Revision}}
+			hr.local = func(t target, fn func(*historypb.Version) error) error {
 				return restored.Keys(cmd.Context(), mvcc.SpanOf([]byte(t.key), []byte(t.end)), inNamespace, func(v *mvcc.Version) error {
 					return fn(&historypb.Version{Key: bytes.Clone(v.Key), Value: bytes.Clone(v.Value), Revision: v.Rev.Main})
 				})
 			}
-			all, unreadable, err = a.objectsAtMoment(targets, labels.Everything())
+			all, unreadable, err = hr.objectsAtMoment(targets, labels.Everything())
 			return err
 		})
 	})

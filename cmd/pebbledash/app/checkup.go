@@ -11,10 +11,10 @@ import (
 
 // startCheckup starts the checkup monitor, which runs until the member stops.
 // REQUIRES: the member is open.
-func (j *memberServer) startCheckup(version string) {
-	env := j.env
+func (s *memberServer) startCheckup(version string) {
+	env := s.env
 	m := checkup.New(checkup.Config{
-		Source: j.member,
+		Source: s.member,
 		Space: func() (left, total uint64, err error) {
 			left, total, _, err = engine.SpaceLeft(engine.OSFS(), env.Config.DataDir)
 			return left, total, err
@@ -22,14 +22,14 @@ func (j *memberServer) startCheckup(version string) {
 		QuotaBytes: cmp.Or(env.Config.QuotaBytes, gateway.DefaultQuotaBytes), GroupQuotaBytes: env.Config.GroupQuotaBytes,
 		Version: version, Gatherer: env.Registry, Logger: env.Logger, Clock: env.Clock,
 	})
-	j.checkup.Store(m)
-	j.background.Go(func() { m.Run(j.lifetime) })
+	s.checkup.Store(m)
+	s.background.Go(func() { m.Run(s.lifetime) })
 }
 
 // checkupReport returns this member's checkup report, encoded for another member. It returns nil if the monitor has not
 // started yet.
-func (j *memberServer) checkupReport(ctx context.Context) []byte {
-	if m := j.checkup.Load(); m != nil {
+func (s *memberServer) checkupReport(ctx context.Context) []byte {
+	if m := s.checkup.Load(); m != nil {
 		return m.ReportJSON(ctx)
 	}
 	return nil

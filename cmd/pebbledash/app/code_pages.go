@@ -8,25 +8,25 @@ const codeInterval = time.Minute
 
 // startCodePageRelease periodically drops the program's code pages from memory. Startup alone touches 30 MiB of code
 // that is seldom used again.
-func (j *memberServer) startCodePageRelease() {
+func (s *memberServer) startCodePageRelease() {
 	p, err := ownProgram()
 	if err != nil {
-		j.env.Logger.Debug("cannot release unused code pages", "error", err)
+		s.env.Logger.Debug("cannot release unused code pages", "error", err)
 		return
 	}
-	j.background.Go(func() {
-		ticker := j.env.Clock.NewTicker(codeInterval)
+	s.background.Go(func() {
+		ticker := s.env.Clock.NewTicker(codeInterval)
 		defer ticker.Stop()
-		for ready := j.ready; ; {
+		for ready := s.ready; ; {
 			select {
-			case <-j.lifetime.Done():
+			case <-s.lifetime.Done():
 				return
 			case <-ready:
 				ready = nil // A nil channel blocks, so this case is not selected again.
 			case <-ticker.C():
 			}
 			if err := p.releasePages(); err != nil {
-				j.env.Logger.Debug("cannot release unused code pages", "error", err)
+				s.env.Logger.Debug("cannot release unused code pages", "error", err)
 			}
 		}
 	})

@@ -28,10 +28,10 @@ import (
 // newFind returns the "find" command.
 func newFind(environ []string) *cobra.Command {
 	cmd := newSubcommand("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
-	cmd.Long = `Lists the current objects that match all parts of a query, as the console's search field does.
+	cmd.Long = `Lists the current objects that match all parts of hr query, as the console's search field does.
 
-    pebbledash find nginx:1.27                  # text in a name or a value, in upper or lower case
-    pebbledash find '"LOG_LEVEL=debug"'         # double quotes make a phrase, and never a label
+    pebbledash find nginx:1.27                  # text in hr name or hr value, in upper or lower case
+    pebbledash find '"LOG_LEVEL=debug"'         # double quotes make hr phrase, and never hr label
     pebbledash find kind:deploy,sts app=web     # resources and labels
     pebbledash find name:web -n shop
     pebbledash find deployments/web             # short for kind:deployments name:web
@@ -58,16 +58,16 @@ Secrets are never searched. It fails if nothing matches.`
 		case f.consistency != "l" && f.consistency != "s":
 			return usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
 		}
-		a, err := f.connect(cmd, "", "")
+		hr, err := f.connect(cmd, "", "")
 		if err != nil {
 			return err
 		}
-		defer a.close()
+		defer hr.close()
 		var found *searchpb.FindResponse
-		if a.kube != nil {
-			found, err = a.kube.find(a.ctx, q, *limit)
+		if hr.kube != nil {
+			found, err = hr.kube.find(hr.ctx, q, *limit)
 		} else {
-			found, err = findAtMember(a, q, *limit)
+			found, err = findAtMember(hr, q, *limit)
 		}
 		if err != nil {
 			return err
@@ -80,8 +80,8 @@ Secrets are never searched. It fails if nothing matches.`
 	return cmd
 }
 
-func findAtMember(a *historyReader, q search.Query, limit int64) (*searchpb.FindResponse, error) {
-	found, err := searchpb.NewSearchClient(a.conn).Find(a.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: a.serializable})
+func findAtMember(hr *historyReader, q search.Query, limit int64) (*searchpb.FindResponse, error) {
+	found, err := searchpb.NewSearchClient(hr.conn).Find(hr.ctx, &searchpb.FindRequest{Query: q.String(), Limit: limit, Serializable: hr.serializable})
 	switch status.Code(err) {
 	case codes.Unimplemented:
 		return nil, errors.New("the server does not support search, because it is etcd or an older Pebbledash; choose " +

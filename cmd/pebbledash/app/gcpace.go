@@ -111,11 +111,11 @@ func readGCStats() (collections, live uint64) {
 }
 
 // startGCPacer runs paceHeap for this process, unless GOGC is set.
-func (j *memberServer) startGCPacer() {
+func (s *memberServer) startGCPacer() {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
-	j.background.Go(func() {
-		paceHeap(j.lifetime, j.env.Clock, readGCStats, func(percent int) { debug.SetGCPercent(percent) })
+	s.background.Go(func() {
+		paceHeap(s.lifetime, s.env.Clock, readGCStats, func(percent int) { debug.SetGCPercent(percent) })
 	})
 }

@@ -60,6 +60,6 @@ func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, f
 }
 
 // startScavenger runs scavengeWhenIdle for this process.
-func (j *memberServer) startScavenger() {
-	j.background.Go(func() { scavengeWhenIdle(j.lifetime, j.env.Clock, readHeap, debug.FreeOSMemory) })
+func (s *memberServer) startScavenger() {
+	s.background.Go(func() { scavengeWhenIdle(s.lifetime, s.env.Clock, readHeap, debug.FreeOSMemory) })
 }

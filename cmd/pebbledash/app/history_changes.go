@@ -73,12 +73,12 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			return usageError{errors.New("\"history versions\" takes one object, such as deployments/web, or one key; " +
 				"use \"history changes\" for several objects")}
 		}
-		a, err := f.open(cmd, *from, *to, targets)
+		hr, err := f.open(cmd, *from, *to, targets)
 		if err != nil {
 			return err
 		}
-		defer a.close()
-		a.withAuthors = true
+		defer hr.close()
+		hr.withAuthors = true
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
 			var tabs *tableWriter
@@ -86,7 +86,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				tabs = newTableWriter(out)
 			}
 			before := historyclient.Describer{Plain: shortValue}
-			err := a.versions(targets[0], func(v *historypb.Version) error {
+			err := hr.versions(targets[0], func(v *historypb.Version) error {
 				if !found && tabs != nil {
 					tabs.row(wide.header("TIME", "REVISION")...)
 				}
@@ -107,7 +107,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if note := a.coverageNote(); note != "" {
+			if note := hr.coverageNote(); note != "" {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 			}
 			if !found {
@@ -150,27 +150,27 @@ name them.`
 		if err != nil {
 			return err
 		}
-		a, err := f.open(cmd, *from, *to, targets)
+		hr, err := f.open(cmd, *from, *to, targets)
 		if err != nil {
 			return err
 		}
-		defer a.close()
-		a.withAuthors = true
-		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+		defer hr.close()
+		hr.withAuthors = true
+		if err := hr.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
 			return err
 		}
-		a.onlyChanged = true
+		hr.onlyChanged = true
 		var all []*historyclient.Record
 		left, unreadable := 0, 0
 		for _, t := range targets {
 			before := historyclient.Describer{Plain: shortValue}
-			err := a.versions(t, func(v *historypb.Version) error {
+			err := hr.versions(t, func(v *historypb.Version) error {
 				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 					return nil
 				}
 				r := before.Describe(v)
 				switch {
-				case v.Revision <= a.head.From:
+				case v.Revision <= hr.head.From:
 				case !selector.Empty() && before.Object == nil && before.Before == nil:
 					unreadable++
 				case !matches(selector, before.Object, before.Before):
@@ -192,10 +192,10 @@ name them.`
 		if unreadable > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d changes are not shown, because their labels cannot be read; they may be encrypted\n", unreadable)
 		}
-		if note := a.coverageNote(); note != "" {
+		if note := hr.coverageNote(); note != "" {
 			fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
 		}
-		a.warnNotKept(cmd.ErrOrStderr())
+		hr.warnNotKept(cmd.ErrOrStderr())
 		return output(cmd, environ, func(out io.Writer) error {
 			return writeRecords(out, format, strings.TrimSuffix(f.etcdPrefix, "/")+"/", all, *wide, isColoured(cmd.OutOrStdout(), environ))
 		})

@@ -40,28 +40,28 @@ not the data itself.
 		if err != nil {
 			return err
 		}
-		a, err := f.open(cmd, *from, *to, targets)
+		hr, err := f.open(cmd, *from, *to, targets)
 		if err != nil {
 			return err
 		}
-		defer a.close()
-		if err := a.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
+		defer hr.close()
+		if err := hr.checkObjects(cmd.ErrOrStderr(), targets); err != nil {
 			return err
 		}
-		a.onlyChanged = true
+		hr.onlyChanged = true
 		return output(cmd, environ, func(out io.Writer) error {
-			d := differ{a: a, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
+			d := differ{reader: hr, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
 			for _, t := range targets {
 				// Only the first and the last version of each object are compared.
 				var first, last *historypb.Version
 				show := func() error {
-					if last == nil || last.Revision <= a.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
+					if last == nil || last.Revision <= hr.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
 						return nil
 					}
 					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
 				}
-				err := a.versions(t, func(v *historypb.Version) error {
-					if note := a.coverageNote(); note != "" {
+				err := hr.versions(t, func(v *historypb.Version) error {
+					if note := hr.coverageNote(); note != "" {
 						return errors.New(note)
 					}
 					if last != nil && string(last.Key) == string(v.Key) {
@@ -79,11 +79,11 @@ not the data itself.
 					return err
 				}
 			}
-			a.warnNotKept(cmd.ErrOrStderr())
-			if a.head != nil && a.head.To <= 1 {
+			hr.warnNotKept(cmd.ErrOrStderr())
+			if hr.head != nil && hr.head.To <= 1 {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note: the store was still empty at the end of this period")
 			}
-			if note := a.coverageNote(); note != "" {
+			if note := hr.coverageNote(); note != "" {
 				return errors.New(note) // An empty diff would wrongly suggest that nothing changed.
 			}
 			return nil
@@ -94,14 +94,14 @@ not the data itself.
 
 // differ writes diffs.
 type differ struct {
-	a        *historyReader
+	reader   *historyReader
 	out      io.Writer
 	coloured bool
 }
 
 // show writes the diff of one object, given its oldest and newest versions in the time range.
 func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstructured.Unstructured) bool) error {
-	if oldest.Revision > d.a.head.From {
+	if oldest.Revision > d.reader.head.From {
 		// The object did not exist at the start of the range.
 		oldest = nil
 	}
@@ -118,7 +118,7 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	if before == nil && after == nil || !filter(before, after) {
 		return nil
 	}
-	text, err := objects.Diff(before, after, d.title(name, oldest, d.a.head.From), d.title(name, newest, d.a.head.To))
+	text, err := objects.Diff(before, after, d.title(name, oldest, d.reader.head.From), d.title(name, newest, d.reader.head.To))
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func diffLine(line string, coloured bool) string {
 // newHistoryManifests returns the "history manifests" command.
 func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newSubcommand("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
-	cmd.Long = `Prints objects as they were at a given time, ordered so that kubectl can apply them. Fields that the
+	cmd.Long = `Prints objects as they were at hr given time, ordered so that kubectl can apply them. Fields that the
 server sets are omitted. Objects that controllers create are omitted too, unless you name them.
 To undo an accident, use "history apply", which runs many more checks.
 
@@ -196,13 +196,13 @@ To undo an accident, use "history apply", which runs many more checks.
 		if err != nil {
 			return err
 		}
-		a, err := f.open(cmd, *at, *at, targets)
+		hr, err := f.open(cmd, *at, *at, targets)
 		if err != nil {
 			return err
 		}
-		defer a.close()
-		all, unreadable, err := a.objectsAtMoment(targets, selector)
-		a.warnNotKept(cmd.ErrOrStderr())
+		defer hr.close()
+		all, unreadable, err := hr.objectsAtMoment(targets, selector)
+		hr.warnNotKept(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}
@@ -232,13 +232,13 @@ func unreadableError(unreadable []string) error {
 
 // objectsAtMoment returns the objects as they were at the requested moment, sorted for kubectl apply.
 // It also returns a message for each unreadable object.
-func (a *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
+func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
 	for _, t := range targets {
 		found := false
-		err := a.versions(t, func(v *historypb.Version) error {
-			if note := a.coverageNote(); note != "" {
+		err := hr.versions(t, func(v *historypb.Version) error {
+			if note := hr.coverageNote(); note != "" {
 				return errors.New(note)
 			}
 			found = true
@@ -263,18 +263,18 @@ func (a *historyReader) objectsAtMoment(targets []target, selector labels.Select
 			}
 			return nil
 		})
-		if note := a.coverageNote(); err == nil && note != "" {
+		if note := hr.coverageNote(); err == nil && note != "" {
 			err = errors.New(note) // The requested moment is before the start of the history.
 		}
 		if err != nil {
 			return nil, nil, err
 		}
 		if !found && t.end == "" {
-			missing = append(missing, fmt.Sprintf("%s: it did not exist at revision %d", &t, a.head.From))
+			missing = append(missing, fmt.Sprintf("%s: it did not exist at revision %d", &t, hr.head.From))
 		}
 	}
 	if len(all)+len(unreadable) == 0 {
-		return nil, nil, a.noMatchError(targets)
+		return nil, nil, hr.noMatchError(targets)
 	}
 	unreadable = append(unreadable, missing...)
 	slices.SortStableFunc(all, objects.CompareApplyOrder)
@@ -288,12 +288,12 @@ func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 }
 
 // noMatchError returns the error to show when the targets matched no objects.
-func (a *historyReader) noMatchError(targets []target) error {
+func (hr *historyReader) noMatchError(targets []target) error {
 	var names []string
 	for i := range targets {
 		names = append(names, targets[i].String())
 	}
-	return fmt.Errorf("there was no %s at revision %d", strings.Join(names, ", and no "), a.head.From)
+	return fmt.Errorf("there was no %s at revision %d", strings.Join(names, ", and no "), hr.head.From)
 }
 
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {

@@ -16,8 +16,8 @@ import (
 
 // mayExist reports whether the history may have a version of t. The answer is true if a version is found, and also if
 // the user lacks the permission to check. If the answer is false, hint may hold a note to append to an error message.
-func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
-	ask, errFound := *a, errors.New("found")
+func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
+	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
 	err = ask.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
@@ -32,7 +32,7 @@ func (a *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 
 // checkNames returns an error if a resource or namespace is not in the history. Without this check, a typo would look
 // like a period without changes.
-func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error {
+func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
 		// A resource that is not built in and has no CRD is either a typo, or belongs to an aggregated API server.
@@ -43,7 +43,7 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 				all = prefixTarget(string(own)) // The user gave a key, so take the resource path from that key.
 			}
 			all.resource = t.resource
-			if err := a.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
+			if err := hr.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
 				return err
 			}
 		}
@@ -56,7 +56,7 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 		namespace, contents := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), prefixTarget(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
-		if err := a.checkExists(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
+		if err := hr.checkExists(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
 			return err
 		}
 	}
@@ -65,14 +65,14 @@ func (a *historyReader) checkNames(prefix route.Prefix, targets []target) error 
 
 // checkObjects writes a note for each named object that is missing from the history. If every target names a missing
 // object, it returns an error instead.
-func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
+func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
 	for _, t := range targets {
 		if t.end != "" {
 			continue
 		}
-		if ok, hint, err := a.mayExist(t); err != nil {
+		if ok, hint, err := hr.mayExist(t); err != nil {
 			return err
 		} else if !ok {
 			missing, lastHint = append(missing, t.String()), hint
@@ -89,8 +89,8 @@ func (a *historyReader) checkObjects(notes io.Writer, targets []target) error {
 
 // checkExists returns nil if t may exist in the history (see mayExist). Otherwise it returns the given error, with the
 // hint from mayExist appended.
-func (a *historyReader) checkExists(t target, missing error) error {
-	ok, hint, err := a.mayExist(t)
+func (hr *historyReader) checkExists(t target, missing error) error {
+	ok, hint, err := hr.mayExist(t)
 	if ok || err != nil {
 		return err
 	}

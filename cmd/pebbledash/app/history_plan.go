@@ -146,10 +146,10 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object in t that has changed since a.from. If t names a single object, that object is
+// changes calls fn for each object in t that has changed since hr.from. If t names a single object, that object is
 // reported even if unchanged.
-func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
-	a.onlyChanged = t.specificity() != undo.ByName
+func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
+	hr.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
 	var c *undo.Change
 	var key string
@@ -158,8 +158,8 @@ func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Cha
 			fn(c)
 		}
 	}
-	err := a.versions(t, func(v *historypb.Version) error {
-		if note := a.coverageNote(); note != "" {
+	err := hr.versions(t, func(v *historypb.Version) error {
+		if note := hr.coverageNote(); note != "" {
 			return errors.New(note)
 		}
 		if t.specificity() == undo.ByScope && historyclient.IsHeartbeat(root, string(v.Key)) {
@@ -168,8 +168,8 @@ func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Cha
 		if key != string(v.Key) {
 			flush()
 			key = string(v.Key)
-			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= a.head.From}
-			if v.Revision <= a.head.From {
+			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= hr.head.From}
+			if v.Revision <= hr.head.From {
 				c.Was = append([]byte{}, v.Value...) // Never nil, because nil means that the value is unknown.
 			}
 		}
@@ -182,7 +182,7 @@ func (a *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Cha
 		c.Last = v.Value
 		return nil
 	})
-	if note := a.coverageNote(); err == nil && note != "" {
+	if note := hr.coverageNote(); err == nil && note != "" {
 		err = errors.New(note)
 	}
 	if err == nil {

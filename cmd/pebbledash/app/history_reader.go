@@ -314,36 +314,36 @@ type historyReader struct {
 // open connects to a member, and then resolves and checks the names in the targets. The arguments from and to bound the
 // time range, in the syntax of historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
-	a, err := f.connect(cmd, from, to)
+	hr, err := f.connect(cmd, from, to)
 	if err != nil {
 		return nil, err
 	}
 	for i := range targets {
 		if t := &targets[i]; t.isCustom {
-			if err := a.resolveCustomResource(f, t); err != nil {
-				a.close()
+			if err := hr.resolveCustomResource(f, t); err != nil {
+				hr.close()
 				return nil, err
 			}
 		}
 	}
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err == nil {
-		err = a.checkNames(prefix, targets)
+		err = hr.checkNames(prefix, targets)
 	}
 	if err != nil {
-		a.close()
+		hr.close()
 		return nil, err
 	}
-	return a, nil
+	return hr, nil
 }
 
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
-	a := &historyReader{serializable: f.consistency == "s"}
+	hr := &historyReader{serializable: f.consistency == "s"}
 	now := time.Now()
 	for _, m := range []struct {
 		text string
 		to   **historypb.Moment
-	}{{from, &a.from}, {to, &a.to}} {
+	}{{from, &hr.from}, {to, &hr.to}} {
 		var err error
 		if *m.to, err = historyclient.ParseMoment(m.text, now); err != nil {
 			return nil, usageError{err}
@@ -358,9 +358,9 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		if err != nil {
 			return nil, err
 		}
-		a.ctx = cmd.Context()
-		a.kube, err = newKubeHistory(config, prefix)
-		return a, err
+		hr.ctx = cmd.Context()
+		hr.kube, err = newKubeHistory(config, prefix)
+		return hr, err
 	}
 	if err := f.client.fromEnv(cmd.Flags(), f.environ); err != nil {
 		return nil, err
@@ -369,18 +369,18 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 	if err != nil {
 		return nil, err
 	}
-	cfg.AllowNoQuorum = a.serializable
-	a.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
-		a.ctx = ctx
+	cfg.AllowNoQuorum = hr.serializable
+	hr.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		hr.ctx = ctx
 		return dial.CheckNotCorrupt(ctx, cfg, conn)
 	})
-	return a, err
+	return hr, err
 }
 
 // resolveCustomResource updates t from the CustomResourceDefinition of t's resource. The lookup includes deleted
 // definitions.
-func (a *historyReader) resolveCustomResource(f *historyFlags, t *target) error {
-	all, err := a.definitions(f, t.resource)
+func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error {
+	all, err := hr.definitions(f, t.resource)
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
@@ -416,13 +416,13 @@ func isForbidden(err error) bool {
 }
 
 // definitions returns the custom resources with the given name. It searches all versions of the
-// CustomResourceDefinitions, from the moment a.from to the present.
-func (a *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
+// CustomResourceDefinitions, from the moment hr.from to the present.
+func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *a // Work on a copy, so that the reader's time range stays unchanged.
+	ask := *hr // Work on a copy, so that the reader's time range stays unchanged.
 	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
@@ -449,22 +449,22 @@ func (a *historyReader) definitions(f *historyFlags, name string) (found []objec
 	return found, err
 }
 
-func (a *historyReader) close() {
-	if a.conn != nil {
-		_ = a.conn.Close()
+func (hr *historyReader) close() {
+	if hr.conn != nil {
+		_ = hr.conn.Close()
 	}
 }
 
 // versions calls fn for each version of each key in a target, in key order.
-func (a *historyReader) versions(t target, fn func(*historypb.Version) error) error {
-	found, err := a.versionsOf(t, fn)
+func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) error {
+	found, err := hr.versionsOf(t, fn)
 	if err == nil && !found && t.fallback != nil {
-		_, err = a.versionsOf(*t.fallback, fn)
+		_, err = hr.versionsOf(*t.fallback, fn)
 	}
 	return err
 }
 
-func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) (found bool, err error) {
+func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error) (found bool, err error) {
 	tell := func(v *historypb.Version) error {
 		if rest, ok := strings.CutPrefix(string(v.Key), t.key); t.shallow && (!ok || strings.Contains(rest, "/")) {
 			return nil
@@ -472,21 +472,21 @@ func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) 
 		found = true
 		return fn(v)
 	}
-	if a.local != nil {
-		err = a.local(t, tell)
+	if hr.local != nil {
+		err = hr.local(t, tell)
 		return found, err
 	}
-	if a.kube != nil {
-		err = a.kube.versions(a.ctx, &t, a.from, a.to, a.onlyChanged, a.pinRevisions, tell)
+	if hr.kube != nil {
+		err = hr.kube.versions(hr.ctx, &t, hr.from, hr.to, hr.onlyChanged, hr.pinRevisions, tell)
 		return found, err
 	}
-	ctx, cancel := context.WithCancel(a.ctx)
+	ctx, cancel := context.WithCancel(hr.ctx)
 	defer cancel()
 	r := &historypb.VersionsRequest{
-		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: a.from, To: a.to, Serializable: a.serializable,
-		Changed: a.onlyChanged, Authors: a.withAuthors,
+		Key: []byte(t.key), RangeEnd: []byte(t.end), Namespace: t.namespace, From: hr.from, To: hr.to, Serializable: hr.serializable,
+		Changed: hr.onlyChanged, Authors: hr.withAuthors,
 	}
-	stream, err := historypb.NewHistoryClient(a.conn).Versions(ctx, r)
+	stream, err := historypb.NewHistoryClient(hr.conn).Versions(ctx, r)
 	if err != nil {
 		return false, err
 	}
@@ -501,7 +501,7 @@ func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) 
 			return found, memberError{err}
 		}
 		if msg.Head != nil {
-			a.pinRevisions(msg.Head)
+			hr.pinRevisions(msg.Head)
 		}
 		for _, v := range msg.Versions {
 			if err := tell(v); err != nil {
@@ -511,23 +511,23 @@ func (a *historyReader) versionsOf(t target, fn func(*historypb.Version) error) 
 	}
 }
 
-// pinRevisions sets a.from and a.to to the revisions that the first response reports. Later requests then read the
+// pinRevisions sets hr.from and hr.to to the revisions that the first response reports. Later requests then read the
 // same range of revisions.
-func (a *historyReader) pinRevisions(h *historypb.Head) {
-	if a.head != nil {
-		h.Since, h.SinceTime = max(h.Since, a.head.Since), max(h.SinceTime, a.head.SinceTime)
-		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, a.head.NotKept...))))
+func (hr *historyReader) pinRevisions(h *historypb.Head) {
+	if hr.head != nil {
+		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)
+		h.NotKept = slices.Compact(slices.Sorted(slices.Values(append(h.NotKept, hr.head.NotKept...))))
 	}
-	a.head = h
+	hr.head = h
 	if h.From > 0 {
-		a.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: h.From}}
+		hr.from = &historypb.Moment{At: &historypb.Moment_Revision{Revision: h.From}}
 	}
-	a.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
+	hr.to = &historypb.Moment{At: &historypb.Moment_Revision{Revision: max(h.To, 1)}}
 }
 
 // coverageNote returns a note for the user if the history begins too late for the requested range, or else "".
-func (a *historyReader) coverageNote() string {
-	h := a.head
+func (hr *historyReader) coverageNote() string {
+	h := hr.head
 	if h == nil || h.From >= h.Since {
 		return ""
 	}
@@ -540,8 +540,8 @@ func (a *historyReader) coverageNote() string {
 
 // warnNotKept writes a warning for each resource for which the member keeps no history. The command's output may lack
 // objects of these resources.
-func (a *historyReader) warnNotKept(w io.Writer) {
-	for _, name := range a.head.GetNotKept() {
+func (hr *historyReader) warnNotKept(w io.Writer) {
+	for _, name := range hr.head.GetNotKept() {
 		if name == "*" {
 			name = "most resources"
 		}

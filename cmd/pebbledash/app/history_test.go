@@ -230,7 +230,7 @@ func TestDiffOfUnknownKind(t *testing.T) {
 			return &historypb.Version{Key: []byte("c"), Revision: 2, Value: store(value)}
 		}
 		var out strings.Builder
-		d := differ{a: &historyReader{head: &historypb.Head{From: 2, To: 3}}, out: &out}
+		d := differ{reader: &historyReader{head: &historypb.Head{From: 2, To: 3}}, out: &out}
 		require.NoError(t, d.show(version("old"), version("new"), func(...*unstructured.Unstructured) bool { return true }))
 		return out.String()
 	}

@@ -73,15 +73,15 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if c.History != nil {
 		c.History.Prefix = prefix
 	}
-	j := &memberServer{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
-	j.lifetime, j.end = context.WithCancel(context.Background())
+	s := &memberServer{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
+	s.lifetime, s.end = context.WithCancel(context.Background())
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
 		MaxMutatingInflight: c.MaxMutatingRequestsInflight,
 		Resources:           c.ResourceMaxInflight,
 		Prefix:              prefix,
 		QuotaReached: func() bool {
-			g := j.atomicGateway.Load()
+			g := s.atomicGateway.Load()
 			return g != nil && g.QuotaReached()
 		},
 		Registerer: env.Registry,
@@ -100,72 +100,72 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		return nil, err
 	}
-	j.traces = traces
-	j.startGCPacer()
-	j.startCodePageRelease()
+	s.traces = traces
+	s.startGCPacer()
+	s.startCodePageRelease()
 	tuneGOMAXPROCS(env.Logger)
 	applyMemoryLimit(c, env.Logger)
-	j.hub = newHub(env, prefix)
+	s.hub = newHub(env, prefix)
 	ver, _ := Version()
-	j.member, err = member.Open(ctx, j.memberConfig(ver))
+	s.member, err = member.Open(ctx, s.memberConfig(ver))
 	if err != nil {
-		j.hub.Close()
-		j.end()
+		s.hub.Close()
+		s.end()
 		traces.stop(context.Background())
 		return nil, err
 	}
 	if err := member.MakePrivate(c.DataDir); err != nil {
 		env.Logger.Warn("other users may be able to read files in the data directory", "error", err)
 	}
-	j.hub.Start(j.member, j.member.Closed())
-	j.search = search.New(j.member, prefix, env.Clock)
-	j.audit = openAudit(env, j.member, prefix)
-	j.gateway = gateway.New(j.gatewayConfig(ver, prefix, limits, tokens), j.member)
-	j.atomicGateway.Store(j.gateway)
+	s.hub.Start(s.member, s.member.Closed())
+	s.search = search.New(s.member, prefix, env.Clock)
+	s.audit = openAudit(env, s.member, prefix)
+	s.gateway = gateway.New(s.gatewayConfig(ver, prefix, limits, tokens), s.member)
+	s.atomicGateway.Store(s.gateway)
 	// Load the alarms and users now. They may have changed while there was no gateway for recordsChanged to notify.
-	j.gateway.ReloadRecords()
+	s.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
-		j.startAutoCompaction()
+		s.startAutoCompaction()
 	}
-	j.startCheckup(ver)
+	s.startCheckup(ver)
 	if len(env.OperatorListeners) > 0 {
-		if err := j.openOperators(prefix); err != nil {
-			return nil, errors.Join(err, j.Stop(context.Background()))
+		if err := s.openOperators(prefix); err != nil {
+			return nil, errors.Join(err, s.Stop(context.Background()))
 		}
 	}
-	env.Registry.MustRegister(operatorsConnections(j.operators))
-	j.startScavenger()
-	j.startSysmonKeepAwake()
-	j.background.Go(func() { sweep(j.lifetime, env.Clock, j.hub.Sweep, limits.Sweep) })
-	serving.InstallPages(j.gateway.Ops(), c.Flags, ver, etcdversion.Version)
-	return j, nil
+	env.Registry.MustRegister(operatorsConnections(s.operators))
+	s.startScavenger()
+	s.startSysmonKeepAwake()
+	s.background.Go(func() { sweep(s.lifetime, env.Clock, s.hub.Sweep, limits.Sweep) })
+	serving.InstallPages(s.gateway.Ops(), c.Flags, ver, etcdversion.Version)
+	return s, nil
 }
 
 // openOperators creates the operators' API and the console.
-func (j *memberServer) openOperators(prefix route.Prefix) (err error) {
-	env, c := j.env, j.env.Config
-	j.operators, err = operators.New(operators.Config{
-		Source: j.member, AcquireHistorySlot: j.gateway.AcquireHistorySlot, Caller: j.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
-		Search: j.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: j.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
-		Authors: j.audit.authors,
+func (s *memberServer) openOperators(prefix route.Prefix) (err error) {
+	env, c := s.env, s.env.Config
+	s.operators, err = operators.New(operators.Config{
+		Source: s.member, AcquireHistorySlot: s.gateway.AcquireHistorySlot, Caller: s.gateway.Caller, Verify: env.VerifyClient, Routes: c.Routes, Prefix: prefix,
+		Search: s.gateway.Search, Kubeconfig: c.OperatorsKubeconfig, CheckHost: s.gateway.CheckHost, Logger: env.Logger, Clock: env.Clock,
+		Authors: s.audit.authors,
 	})
 	if err != nil {
 		return err
 	}
-	j.operators.Handle(authors.Path, j.audit.webhook)
+	s.operators.Handle(authors.Path, s.audit.webhook)
 	if !c.Console {
 		return nil
 	}
 	pages, err := console.New(console.Config{
-		Source: j.member, API: j.operators.API(), Caller: j.operators.Caller, Prefix: prefix, Name: c.Name,
+		Source: s.member, API: s.operators.API(), Caller: s.operators.Caller, Prefix: prefix, Name: c.Name,
 		QuotaBytes: cmp.Or(c.QuotaBytes, gateway.DefaultQuotaBytes), Gatherer: env.Registry,
-		Find: j.gateway.Find, Resources: j.search.Resources, Shares: j.operators.Shares, Checkup: j.checkup.Load().Cluster,
-		History: j.gateway.History, Authors: j.audit.authors, Logger: env.Logger, Clock: env.Clock,
+		Find: s.gateway.Find, Resources: s.search.Resources, Shares: s.operators.Shares, Checkup: s.checkup.Load().Cluster,
+		History: s.gateway.History, Authors: s.audit.authors, Logger: env.Logger, Clock: env.Clock,
 	})
 	if err != nil {
 		return err
 	}
-	j.operators.Handle(console.Path, pages)
+	s.operators.Handle(console.Path, pages)
 	for _, l := range env.OperatorListeners {
 		env.Logger.Info("serving the console", "url", l.URL.Scheme+"://"+l.Addr().String()+console.Path)
 	}
@@ -173,9 +173,9 @@ func (j *memberServer) openOperators(prefix route.Prefix) (err error) {
 }
 
 // memberConfig returns the member's configuration.
-// REQUIRES: j.hub and j.traces are set.
-func (j *memberServer) memberConfig(ver string) member.Config {
-	env, c := j.env, j.env.Config
+// REQUIRES: s.hub and s.traces are set.
+func (s *memberServer) memberConfig(ver string) member.Config {
+	env, c := s.env, s.env.Config
 	return member.Config{
 		Dir:             c.DataDir,
 		Name:            c.Name,
@@ -206,21 +206,21 @@ func (j *memberServer) memberConfig(ver string) member.Config {
 		Clock:           env.Clock,
 		Logger:          env.Logger,
 		Registerer:      env.Registry,
-		Traced:          j.traces != nil,
-		Events:          j.hub,
+		Traced:          s.traces != nil,
+		Events:          s.hub,
 		History:         c.History,
-		Through:         j.hub.CachingReader,
-		RecordsChanged:  j.recordsChanged,
-		ProgressWanted:  j.progressWanted,
-		Report:          j.checkupReport,
-		Fatal:           func(err error) { j.failed <- err },
+		Through:         s.hub.CachingReader,
+		RecordsChanged:  s.recordsChanged,
+		ProgressWanted:  s.progressWanted,
+		Report:          s.checkupReport,
+		Fatal:           func(err error) { s.failed <- err },
 	}
 }
 
 // gatewayConfig returns the gateway's configuration.
-// REQUIRES: j.hub and j.traces are set.
-func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
-	env, c := j.env, j.env.Config
+// REQUIRES: s.hub and s.traces are set.
+func (s *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *admission.Limiter, tokens auth.TokensFactory) gateway.Config {
+	env, c := s.env, s.env.Config
 	return gateway.Config{
 		MaxRequestBytes:       c.MaxRequestBytes,
 		MaxTxnOps:             c.MaxTxnOps,
@@ -238,11 +238,11 @@ func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 		KeepaliveTimeout:      c.KeepAlive.Timeout,
 		ElectionTimeout:       c.ElectionTimeout,
 		WatchProgressInterval: c.WatchProgressNotifyInterval,
-		Serving:               j.ready,
-		Hub:                   j.hub,
+		Serving:               s.ready,
+		Hub:                   s.hub,
 		Prefix:                prefix,
-		Search:                j.search.Find,
-		Authors:               j.audit.authors,
+		Search:                s.search.Find,
+		Authors:               s.audit.authors,
 		Admission:             limits,
 		Tokens:                tokens,
 		BcryptCost:            c.BcryptCost,
@@ -252,8 +252,8 @@ func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 		HostWhitelist:         c.HostWhitelist,
 		Profiling:             c.EnablePprof,
 		ExtensiveMetrics:      c.ExtensiveMetrics,
-		TracerProvider:        j.traces.provider(),
-		TracesPerMillion:      j.traces.samplingRate(),
+		TracerProvider:        s.traces.provider(),
+		TracesPerMillion:      s.traces.samplingRate(),
 		Routes:                c.Routes,
 		Registerer:            env.Registry,
 		Gatherer:              env.Registry,
@@ -264,34 +264,34 @@ func (j *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 
 // recordsChanged notifies the gateway that a table of records, such as the alarms, has changed. It does nothing if the
 // gateway does not exist yet.
-func (j *memberServer) recordsChanged(table string) {
-	if g := j.atomicGateway.Load(); g != nil {
+func (s *memberServer) recordsChanged(table string) {
+	if g := s.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
 	}
 }
 
 // startAutoCompaction starts automatic compaction, which runs only while this member is the leader.
-func (j *memberServer) startAutoCompaction() {
-	c := j.env.Config
-	j.background.Go(func() {
-		autocompact.Run(j.lifetime, autocompact.Config{
+func (s *memberServer) startAutoCompaction() {
+	c := s.env.Config
+	s.background.Go(func() {
+		autocompact.Run(s.lifetime, autocompact.Config{
 			Period: c.CompactionPeriod, Revisions: c.CompactionRevisions,
-			Leads:    func() bool { return j.member.Leader() == j.member.Status().MemberID },
-			Revision: j.member.Revision,
+			Leads:    func() bool { return s.member.Leader() == s.member.Status().MemberID },
+			Revision: s.member.Revision,
 			Compact: func(ctx context.Context, rev int64) error {
-				if g := j.atomicGateway.Load(); g != nil && g.IsCorrupt() {
+				if g := s.atomicGateway.Load(); g != nil && g.IsCorrupt() {
 					return errors.New("a CORRUPT alarm is active") // Keep the old revisions: they may show where the members diverged.
 				}
-				_, err := j.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
+				_, err := s.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
 				return err
 			},
-			Clock: j.env.Clock, Logger: j.env.Logger,
+			Clock: s.env.Clock, Logger: s.env.Logger,
 		})
 	})
 }
 
-func (j *memberServer) progressWanted(key []byte, revision int64) {
-	if g := j.atomicGateway.Load(); g != nil {
+func (s *memberServer) progressWanted(key []byte, revision int64) {
+	if g := s.atomicGateway.Load(); g != nil {
 		g.ProgressWanted(key, revision)
 	}
 }
@@ -323,44 +323,44 @@ func netListeners(ls []Listener) []net.Listener {
 }
 
 // Ready implements server.
-func (j *memberServer) Ready() <-chan struct{} { return j.ready }
+func (s *memberServer) Ready() <-chan struct{} { return s.ready }
 
 // Serve implements server.
-func (j *memberServer) Serve() error {
-	env := j.env
+func (s *memberServer) Serve() error {
+	env := s.env
 	served := make(chan error, len(env.ClientListeners)+len(env.GroupListeners)+len(env.MetricsListeners)+len(env.OperatorListeners))
 	// Serve health and metrics right away, so that a member that is waiting for its peers passes liveness probes.
 	for _, l := range env.MetricsListeners {
-		go func() { served <- j.gateway.ServeOps(l) }()
+		go func() { served <- s.gateway.ServeOps(l) }()
 	}
 	for _, l := range env.OperatorListeners {
-		go func() { served <- j.operators.Serve(l) }()
+		go func() { served <- s.operators.Serve(l) }()
 	}
-	ready := j.member.Ready()
+	ready := s.member.Ready()
 	late := env.Clock.NewTimer(missingMembersDelay)
 	defer late.Stop()
 	for left := cap(served); left > 0; {
 		select {
 		case <-late.C():
 			if ready != nil {
-				j.logMissingMembers()
+				s.logMissingMembers()
 			}
 		case <-ready:
 			ready = nil // A nil channel blocks, so this case is not selected again.
-			if err := j.checkInitialCorruption(); err != nil || j.lifetime.Err() != nil {
+			if err := s.checkInitialCorruption(); err != nil || s.lifetime.Err() != nil {
 				return err
 			}
-			// Close j.ready before serving, so that probes on the client ports see the member as ready. A client that
+			// Close s.ready before serving, so that probes on the client ports see the member as ready. A client that
 			// connects between these two steps is not refused, because the sockets are already listening.
-			close(j.ready)
+			close(s.ready)
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {
 					go func() {
 						if l.Either != nil {
-							served <- j.gateway.ServeOptionalTLS(l, l.Either)
+							served <- s.gateway.ServeOptionalTLS(l, l.Either)
 							return
 						}
-						served <- j.gateway.Serve(l)
+						served <- s.gateway.Serve(l)
 					}()
 				}
 			}
@@ -369,9 +369,9 @@ func (j *memberServer) Serve() error {
 				return err
 			}
 			left--
-		case err := <-j.failed:
+		case err := <-s.failed:
 			return err
-		case <-j.lifetime.Done():
+		case <-s.lifetime.Done():
 			return nil
 		}
 	}
@@ -381,41 +381,41 @@ func (j *memberServer) Serve() error {
 // missingMembersDelay is how long a starting member waits before it logs which members are missing.
 const missingMembersDelay = 10 * time.Second
 
-func (j *memberServer) logMissingMembers() {
+func (s *memberServer) logMissingMembers() {
 	var missing []string
-	members, self := j.member.Members(), j.member.Status().MemberID
+	members, self := s.member.Members(), s.member.Status().MemberID
 	for _, m := range members {
-		if m.ID != self && !j.member.IsConnected(m.ID) {
+		if m.ID != self && !s.member.IsConnected(m.ID) {
 			missing = append(missing, m.PeerURLs...)
 		}
 	}
 	if len(missing) > 0 {
-		j.env.Logger.Warn("not serving clients yet: a majority of the members must be running and connected",
+		s.env.Logger.Warn("not serving clients yet: a majority of the members must be running and connected",
 			"members", len(members), "not_reached", missing)
 	}
 }
 
 // checkInitialCorruption returns an error if this member's data differs from that of the other members.
-func (j *memberServer) checkInitialCorruption() error {
-	if !j.env.Config.InitialCorruptCheck {
+func (s *memberServer) checkInitialCorruption() error {
+	if !s.env.Config.InitialCorruptCheck {
 		return nil
 	}
-	c, err := j.member.CompareSelf(j.lifetime)
-	if j.lifetime.Err() != nil {
+	c, err := s.member.CompareSelf(s.lifetime)
+	if s.lifetime.Err() != nil {
 		return nil // the member was stopped during the comparison
 	}
-	if stopped := j.member.Err(); stopped != nil {
+	if stopped := s.member.Err(); stopped != nil {
 		return stopped // The member stopped meanwhile, perhaps because it was removed.
 	}
 	if err != nil {
 		return fmt.Errorf("cannot compare this member's data with the other members' data (--feature-gates=InitialCorruptCheck=true): %w", err)
 	}
-	if err := corruptionError(c, j.member.Status().MemberID); err != nil {
+	if err := corruptionError(c, s.member.Status().MemberID); err != nil {
 		return err
 	}
-	j.env.Logger.Info("compared this member's data with the other members' data", "revision", c.Revision,
+	s.env.Logger.Info("compared this member's data with the other members' data", "revision", c.Revision,
 		"members", len(c.Compared), "missing", len(c.Missing))
-	if err := j.member.ReleaseLeases(j.lifetime); j.lifetime.Err() == nil {
+	if err := s.member.ReleaseLeases(s.lifetime); s.lifetime.Err() == nil {
 		return err
 	}
 	return nil
@@ -437,17 +437,17 @@ func corruptionError(c member.Comparison, self uint64) error {
 }
 
 // Stop implements server.
-func (j *memberServer) Stop(ctx context.Context) error {
-	j.end()
+func (s *memberServer) Stop(ctx context.Context) error {
+	s.end()
 	// Close the hub while the gateway waits for its calls to finish. Closing the hub ends the watch streams.
 	var wg sync.WaitGroup
-	wg.Go(func() { j.gateway.Stop(ctx) })
-	wg.Go(j.hub.Close)
-	if j.operators != nil {
-		wg.Go(func() { j.operators.Stop(ctx) })
+	wg.Go(func() { s.gateway.Stop(ctx) })
+	wg.Go(s.hub.Close)
+	if s.operators != nil {
+		wg.Go(func() { s.operators.Stop(ctx) })
 	}
 	wg.Wait()
-	j.background.Wait()
-	j.traces.stop(ctx)
-	return errors.Join(j.audit.close(), j.member.Close())
+	s.background.Wait()
+	s.traces.stop(ctx)
+	return errors.Join(s.audit.close(), s.member.Close())
 }

@@ -37,9 +37,9 @@ const minKeepAwakeThreads = 5
 // startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake. After each wake-up, sysmon
 // polls every 20 µs, and only later slows down to every 10 ms. If sysmon went to sleep, the next sync of the raft log
 // would wake it and restart the fast polling. See package sysmon.
-func (j *memberServer) startSysmonKeepAwake() {
+func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
-		j.background.Go(func() { sysmon.KeepAwake(j.lifetime, j.env.Clock, j.member.Revision) })
+		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })
 	}
 }
 
