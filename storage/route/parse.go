@@ -1,7 +1,6 @@
 package route
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -133,7 +132,7 @@ func checkLabel(s string) error {
 // checkDomain returns an error unless s is a dot-separated sequence of labels.
 func checkDomain(s string) error {
 	if len(s) > maxDomainBytes {
-		return errors.New("the name is too long")
+		return fmt.Errorf("the name is longer than %d characters", maxDomainBytes)
 	}
 	for label := range strings.SplitSeq(s, ".") {
 		if err := checkLabel(label); err != nil {

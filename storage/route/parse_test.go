@@ -153,7 +153,7 @@ func TestParseErrors(t *testing.T) {
 		{"/registry/pods/#a", "", `--resource-groups: resource "/registry/pods/": "registry/pods/" is not a valid name`},
 		{"Apps/x#a", "", `--resource-groups: resource "Apps/x" has an invalid API group: "Apps" is not a valid name`},
 		{"a..b/x#a", "", `--resource-groups: resource "a..b/x" has an invalid API group: "" is not a valid name`},
-		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is too long"},
+		{strings.Repeat("a.", 150) + "b/x#a", "", "the name is longer than 253 characters"},
 		{
 			"app/deployments#a", "",
 			`--resource-groups: resource "app/deployments": unknown API group "app"; use the group's full name (custom groups contain a dot), or omit the group for a built-in resource`,
