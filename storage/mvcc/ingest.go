@@ -395,7 +395,7 @@ func (g GroupID) checkKey(key []byte) error {
 		prefix, main, sub, err := engine.SplitVersion(key)
 		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
 			(sub == 0) != (len(key) == len(prefix)+10) {
-			return fmt.Errorf("row %x is not a valid encoding of a key and its revision", key)
+			return fmt.Errorf("row %x does not encode a key and a revision", key)
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {

@@ -75,7 +75,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	// claim, the volume may be bound to it again, and reserving the volume would break that binding.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
-		return fmt.Errorf("cannot check whether it exists again: %w", err)
+		return fmt.Errorf("cannot check whether another client has restored it: %w", err)
 	}
 	if restored != nil {
 		return errChanged
