@@ -63,8 +63,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size at which a value counts as large. [Event] does not preallocate room for a large value, but
-// lets append grow the buffer. That is faster, because make would first zero the memory.
+// largeValue is the size at which a value counts as large. If a large value is the last field of an event, [Event] lets
+// append allocate its room. That is faster than make, which would first zero the memory.
 const largeValue = 16 << 10
 
 // Event returns the encoding of ev, without PrevKv and without a leading tag and length. It also returns a copy of
