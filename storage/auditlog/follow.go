@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// followInterval is how often a member asks the others for new requests.
+	// followInterval is how often a member polls the other members for new audit log records.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches limits the fetches from one member in one round.
+	// maxFetches limits the calls of Config.Fetch to one member per followInterval.
 	maxFetches = 32
 	cursorLen  = 8
 )
@@ -121,8 +121,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips a request that predates this
-// member's history of the request's key (see Config.Horizon).
+// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips a request that ended before
+// this member's history of the key begins (see Config.Horizon).
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -24,10 +24,10 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the time at which a key's history begins. If the key has no history, Horizon returns a time in
-	// the future.
+	// Horizon returns the time at which a key's retained history begins. The log drops older requests for that key. If
+	// the key has no history, Horizon returns a time in the future.
 	Horizon func(key []byte) time.Time
-	// CatchUp is how long requests stay in the outbox, where other members can copy them.
+	// CatchUp is how long other members can copy an audit event that this member has received (see [Log.Outbox]).
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
@@ -44,8 +44,8 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the size at which an outbox entry is full. The same limit applies to an answer of
-	// Log.Outbox.
+	// maxEntryBytes is the size at which an entry of the outbox is full. The outbox is the table from which other
+	// members copy audit requests. The same limit applies to an answer of Log.Outbox.
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
@@ -243,7 +243,8 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes the rows and an extra key-value pair in one synced batch.
+// commit writes the requests' rows and the given key and value in one synced batch. The key and value are either an
+// outbox entry, or this member's position in another member's outbox.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb describes the effect that a request may have had on its object.
+// Verb is the kind of a write request to kube-apiserver, such as create or delete.
 type Verb string
 
 // The values of Verb. They are part of the file format.
@@ -109,7 +109,7 @@ func requestKey(resource []byte, minute int64, name string, class int, end int64
 	return binary.BigEndian.AppendUint64(append(append(minuteKey(resource, minute), name...), 0, byte(class)), uint64(max(end, 0)))
 }
 
-// numberKey is the key of a row in tableCursors or tableOutbox.
+// numberKey returns the key of row n in a table that is keyed by an integer: tableCursors, tableFloor or tableOutbox.
 func numberKey(table byte, n uint64) []byte {
 	return engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{table}, n))
 }

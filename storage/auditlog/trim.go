@@ -56,8 +56,8 @@ func (l *Log) trim(ctx context.Context) error {
 		if int64(used) <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The log is still too large. Raise floor, so that the next pass deletes the oldest quarter of the remaining
-		// time range.
+		// The audit log is still too large. Raise floor, the time before which requests are deleted. The next pass then
+		// deletes the oldest quarter of the remaining time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
@@ -91,7 +91,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that were written before the time floor, or more than Config.CatchUp ago.
+// trimOutbox deletes old entries from the outbox, the table from which other members copy requests. An entry is old if
+// it was written before the given time, or more than Config.CatchUp ago.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))

@@ -105,7 +105,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	return writes, nil
 }
 
-// IsSecret reports whether a row holds the signing secret.
+// IsSecret reports whether the named row of the auth table holds the secret that is used to sign tokens.
 func IsSecret(row string) bool { return row == secretKey }
 
 // NeedsSecret reports whether authentication is on without a signing secret, as after a restore.

@@ -54,14 +54,14 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // tokens.
 //
 // As in etcd, a token expires one TTL after its last use, but each member knows only of the uses that it has served.
-// When a member first sees a token, it counts the TTL from the time of issue. It uses the issuer's clock for this,
-// because clocks differ. So a member may refuse a token that is still in use at another member. The client then logs in
-// again. As in etcd, a restarted member also refuses the tokens that it issued before the restart.
+// When a member first sees a token, it counts the TTL from the time of issue (on the issuer's clock, because clocks
+// differ). So a member may refuse a token that is still in use at another member. The client then logs in again. As in
+// etcd, a restarted member also refuses the tokens that it issued before the restart.
 //
-// The token format described above is called versionOwn. Older releases support only the weaker format versionShared.
-// Its signing key is the auth table's secret, which is in every backup. All members issue versionShared tokens as long
-// as the cluster may contain an older release. After the switch, a member accepts such tokens for at most one more TTL
-// (see lastSharedAt).
+// Tokens signed with a member's own key have the format versionOwn. Older releases support only the weaker format
+// versionShared, whose signing key is the auth table's secret. That secret is in every backup. All members issue
+// versionShared tokens as long as the cluster may contain an older release. After the switch, a member accepts such
+// tokens for at most one more TTL (see lastSharedAt).
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -81,7 +81,7 @@ type seenToken struct {
 	// table's secret has changed since.
 	secret string
 	user   string
-	// version is the token's format.
+	// version is the token's format version: versionShared or versionOwn.
 	version byte
 	since   uint64
 	// lastUsed is the time of the last use, in Unix nanoseconds on this member's clock.
@@ -135,7 +135,7 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(append(b, sign(keys[0], st.secret, b)...)), nil
 }
 
-// version returns the format for new tokens.
+// version returns the format version for new tokens, which determines the key that signs them.
 func (t *simpleTokens) version() byte {
 	if t.cluster.HaveTokenKeys() {
 		return versionOwn
@@ -150,7 +150,8 @@ func (t *simpleTokens) now() time.Time {
 	return now
 }
 
-// keys returns the keys that may have signed a token, or none if the issuer's keys are unknown.
+// keys returns the signing keys to try for the encoded token b. It returns none if the keys of the issuing member are
+// unknown.
 func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	if b[0] == versionOwn {
 		return t.cluster.TokenKeys(binary.BigEndian.Uint64(b[1:]))
@@ -158,7 +159,8 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the signature of the token bytes b, made with key.
+// sign returns the HMAC of the token bytes b under key. For a versionOwn token, the HMAC also covers the auth table's
+// secret.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
@@ -168,11 +170,11 @@ func sign(key []byte, secret string, b []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// accepts reports whether tokens of a version are accepted.
+// accepts reports whether tokens with the given format version are accepted at time now.
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Another member may switch to this format before this member does.
+		return true // Another member may start to issue versionOwn tokens before this member does.
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

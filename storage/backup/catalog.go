@@ -26,7 +26,8 @@ type Catalog struct {
 	Backups []*Manifest
 	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
-	// Lines is sorted by each line's newest backup. The line with the most recent backup comes last.
+	// Lines groups the backups by unbroken sequence of revisions (see [Line]). It is sorted by each Line's newest
+	// backup, with the most recent last.
 	Lines []*Line
 
 	repository *Repository
@@ -36,8 +37,8 @@ type Catalog struct {
 	vanishedErr error
 }
 
-// Line is one unbroken history of a cluster. A cluster that was restored or replaced begins a new line. A
-// backup written by an older release forms a line by itself, named after the backup's ID.
+// Line holds the backups and segments of one unbroken sequence of revisions. A cluster that was restored or replaced
+// begins a new line. A backup written by an older release forms a line by itself, named after the backup's ID.
 type Line struct {
 	Name string
 	// Backups is sorted by revision, and is not empty.
@@ -93,7 +94,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	return c, err
 }
 
-// ClusterID returns the ID of the line's cluster.
+// ClusterID returns the ID of the cluster from which l's backups were taken.
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
 // Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken history of a cluster.
@@ -103,7 +104,7 @@ type Span struct {
 	steps []step
 }
 
-// step is a backup or a segment, together with the Point at which it ends.
+// step is a full backup or a [Segment] of later changes, together with the revision and time at which it ends.
 type step struct {
 	Point
 	backup  *Manifest
@@ -127,8 +128,9 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all spans that s overlaps. A segment can overlap several spans: a backup that was taken within the
-		// segment's revisions sorts before the segment, and may have started a span of its own.
+		// Merge all restorable ranges (spans) that s overlaps. If s is a [Segment], it can overlap several. A backup
+		// that was taken within the segment's revisions sorts before the segment, and may have started a span of its
+		// own.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -155,12 +157,12 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the end of the Span that precedes the hole.
 	From Point
-	// To is the end of the last segment that cannot be restored because of the hole.
+	// To is the end of the last [Segment] (a file of changes) that the missing revisions make impossible to restore.
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the [Line] has a backup with a revision above From. Restores are possible again from that
-	// backup on.
+	// Bridged is true if the same [Line] has a backup after the start of the hole. Restores are possible again from
+	// that backup on.
 	Bridged bool
 }
 
@@ -172,8 +174,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Look only at the segments that end before the next backup's revision. Prune may have removed segments on
-		// purpose, so a gap before any later segment does not count as a hole.
+		// Look only at the segments (files of changes) that end before the next backup's revision. Revisions missing
+		// before a later segment are not a hole, because Prune may have removed them on purpose.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -31,9 +31,10 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each object in files/ to its size.
 	stored map[string]int64
-	// generations holds the File.Generation of the previous backup's files, by checksum.
+	// generations maps the checksum of each file of the previous backup to its [File.Generation], which is part of the
+	// file's name in a bucket.
 	generations map[Sum]string
-	// next is the manifest being built. It collects the files, the increments and the count of new bytes.
+	// next is the manifest of the backup that is being created.
 	next Manifest
 }
 
@@ -62,18 +63,21 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the File.Generation under which the backup looks up or stores f.
+// generationOf returns the generation under which the backup looks up or stores f. In a bucket, the generation is part
+// of the file's name, and lets Prune recognize recent files (see File.Generation).
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		return "" // A directory needs no generations, and older releases could not read such file names.
+		// Only file names in a bucket need a generation suffix. Older releases could not read a directory with such
+		// names.
+		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// Use the ID of the newest backup as the generation of a new file. [Repository.Prune] keeps files with this
-	// generation, even if no manifest lists them yet.
+	// A new file's generation, which is part of its name in the bucket, is the ID of the newest backup.
+	// [Repository.Prune] keeps files with this generation, even if no manifest lists them yet.
 	return c.Previous.ID
 }
 
@@ -111,7 +115,7 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
-		// Encryption adds bytes, so check only a lower bound.
+		// Encryption adds bytes, so check only that the stored file is larger than the plaintext.
 		return size > f.Size
 	}
 	return ok && size == f.Size

@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// These names are part of the file format. A repository in a bucket does not use them.
+// Names of files and subdirectories in a repository's directory. They are part of the file format. A repository in an
+// S3 bucket does not use them.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"

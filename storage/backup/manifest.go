@@ -52,8 +52,8 @@ type Manifest struct {
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line is the name of the backup's [Line], which is one unbroken history of a cluster. Older releases omit the
-	// fields Line, Mark and MemberTime.
+	// Line is the name of the backup's [Line]. A new line begins when a cluster is restored or replaced. Older releases
+	// omit the fields Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
 	// Mark identifies the backup's revision unambiguously, even if the cluster has reused revision numbers; see [Mark].
 	Mark Mark `json:"mark,omitzero"`
@@ -137,7 +137,7 @@ const (
 	// firstGeneration is the generation of files written before the first backup exists. It sorts before all
 	// backup IDs.
 	firstGeneration = "0"
-	// generationSeparator separates the checksum and the generation in a name.
+	// generationSeparator precedes File.Generation in the name under which a file is stored in the repository.
 	generationSeparator = "_"
 )
 
@@ -186,7 +186,7 @@ func sizeOf(files []File) (n int64) {
 	return n
 }
 
-// leastFormat returns the oldest format that can express m.
+// leastFormat returns the lowest manifest format version that supports all the fields that m uses.
 func (m *Manifest) leastFormat() int {
 	if m.Full != nil || slices.ContainsFunc(m.Files, func(f File) bool { return f.Generation != "" }) {
 		return extendedFormat

@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the newest point in any of the lines. Normally this is the end of the [Line] that has the newest
-// backup. If that backup is stale, another line of the same cluster may end later, and is chosen instead.
+// newestEnd returns the end of the [Line] that reaches furthest. Normally this is the line with the newest backup.
+// But if that backup holds outdated data, another line of the same cluster may end later, and is chosen instead.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -108,12 +108,14 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 	return newest
 }
 
-// lineEnd is the newest point of a [Line], one unbroken history of a cluster.
+// lineEnd is the newest revision of a [Line], with its time. A Line holds the backups and changes of one unbroken
+// sequence of revisions.
 type lineEnd struct {
 	Point
-	// plan leads to the newest restorable point of the Line.
+	// plan restores the newest point of the [Line] that can be restored.
 	plan *Plan
-	// hole is the range of missing revisions that keeps plan from reaching Point, or nil if plan reaches it.
+	// hole is the range of missing revisions between the end of lineEnd.plan and lineEnd.Point. It is nil if no
+	// revisions are missing.
 	hole *Hole
 }
 
@@ -127,15 +129,15 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e is an older state of the same cluster as other.
+// isBehind reports whether e and other belong to the same cluster, and e has the older data.
 //
 // REQUIRES: the newest backup of e's [Line] is more recent than the newest backup of the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// Restoring a cluster lowers its revision, so a lower revision alone does not show that e is older. Its time must
-	// be earlier too.
+	// Restoring a cluster lowers its revision, so a lower revision alone does not show that e is older than other. Its
+	// time must be earlier too.
 	//
-	// The exception is an Unconfirmed backup with no segments after it. Such a backup can be recent and still hold
-	// stale data, so only its revision counts.
+	// The exception is a backup marked Unconfirmed (for example, taken without a quorum) with no later changes stored.
+	// Such a backup can be recent and still hold stale data, so only its revision counts.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -169,8 +171,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 
-// lineAt returns a plan that restores the state at the given time or revision. The plan uses only the backups and
-// segments of the [Line] l. lineAt returns nil if they do not cover that point.
+// lineAt returns a plan that restores the state at the given time or revision. The plan uses only files of l, which is
+// one unbroken history of a cluster. lineAt returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	// Find the two consecutive steps (backups or segments) that enclose the moment. After a clock jump, several pairs
 	// may enclose at.Time. In that case, choose the pair with the shortest interval.
@@ -216,10 +218,10 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval alone does not prove that the clock jumped. The time of some other step must also be out of
-	// order, in one of two ways:
-	//   - An earlier step has a time in (t, to).
-	//   - A later step has a time in (from, t).
+	// A long time between two steps (backups or segments) does not prove that the clock jumped. The time of some other
+	// step must also be out of order, in one of two ways:
+	//   - An earlier step has a time in the interval (t, to).
+	//   - A later step has a time in the interval (from, t).
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -258,7 +260,7 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev lies between the revisions of span.steps[last] and of the next step (backup or segment).
+// REQUIRES: rev is at least the revision of span.steps[last], and at most that of the next backup or segment, if any.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {
@@ -267,8 +269,9 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that begins after p.Revision, because it cannot be applied yet. Another writer has stored an
-		// overlapping segment that begins early enough and contains the same changes.
+		// Skip a segment that begins after the revision that the plan has reached, because it cannot be applied yet.
+		// Another writer to the repository has stored an overlapping segment that begins early enough and has the same
+		// changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

@@ -140,7 +140,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove, given the map of kept backups from Retention.keeps.
+// unneededSegments returns the segments (files of changes) that Prune may remove. The argument is the result of
+// [Retention.keeps].
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// A restore replays only segments that are newer than its backup. So the segments of a [Line] with no backups left
 	// (c.orphans) are never needed: any future backup will be newer than all of them.

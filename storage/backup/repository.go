@@ -67,7 +67,8 @@ const (
 	maxLabelBytes   = 64 << 10
 )
 
-// MismatchError means that the store's content does not match the Config. Retrying does not help.
+// MismatchError means that a directory or bucket cannot be opened as a repository: it holds unrelated files, its
+// REPOSITORY file is damaged or too new, or Config.Key does not match. Retrying does not help.
 type MismatchError struct{ error }
 
 // Open opens an existing repository.
@@ -198,8 +199,8 @@ func (r *Repository) initialize(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository, or returns ErrInUse. If the repository is a directory, a ToRead lock keeps Prune
-// from running. In a bucket, a ToRead lock has no effect.
+// Lock locks the repository for the given purpose. It returns ErrInUse if a conflicting lock is held. In a directory, a
+// lock for reading (ToRead) keeps [Repository.Prune] from running. In an S3 bucket, such a lock has no effect.
 func (r *Repository) Lock(ctx context.Context, use LockPurpose) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {

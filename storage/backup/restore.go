@@ -95,12 +95,12 @@ type Restore struct {
 
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
-	// position identifies the revision that the restore has reached. Its Lineage is not used.
+	// position identifies the revision that the restore has reached. Only its fields Revision and Sum are used.
 	position Mark
 	leases   *leaseSet
 	// state is the State of the last complete change set, or nil.
 	state *State
-	// leasesSum is the checksum of the restored leases. Run sets it only if the plan has segments.
+	// leasesSum is the checksum of the restored leases. Run sets it only if Plan.Segments is not empty.
 	leasesSum uint32
 }
 
@@ -139,8 +139,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Two restores can reach the same state from different segments, and must then return the same string. So describe
-	// the leases and users by their checksums.
+	// Source must return the same string for two restores that reach the same state from different segments. So
+	// identify the leases and users by their checksums, not by the segments.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -158,7 +158,8 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 	return err
 }
 
-// advance applies the increments, and then the plan's segments.
+// advance applies the changes of incremental backups (increments), and then those that "backup follow" has stored
+// (p.Segments).
 func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
 	r := rs.Repository
 	leases, err := storedLeases(rs.DB)
@@ -169,8 +170,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Forget the leases of earlier change sets. Increments are applied in full and in order, so the restore does
-		// not need to fall back on those leases.
+		// Forget the fallback leases collected from earlier change sets. Incremental backups are applied in full and in
+		// order, so these leases are no longer needed.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

@@ -56,7 +56,8 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 }
 
-// addFallback adds l to s.fallback, unless l has no ID or records a revocation.
+// addFallback keeps l in case a restored key refers to it and s.live lacks it. It ignores a lease that has no ID or is
+// marked as revoked.
 func (s *leaseSet) addFallback(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.fallback[l.ID] = l

@@ -19,7 +19,8 @@ type Retention struct {
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the shortest backup interval that nextSteadyTime assumes for backups without a schedule.
+// minInterval applies to backups without a schedule. It is a lower bound on the time that nextSteadyTime expects
+// between two such backups.
 const minInterval = time.Hour
 
 // nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
@@ -35,10 +36,10 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	}
 	interval := max(now.Sub(previous.Time), 0)
 	if scheduled == 0 {
-		// Without a schedule, expect the same interval as last time.
+		// Backups have no schedule, so expect the interval between the two previous backups.
 		scheduled = max(previous.Interval, minInterval)
 	}
-	// Steady time follows the clock, but never goes back, and advances by at most the expected interval.
+	// Advance by the time since the previous backup, but at most by the expected interval between backups.
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
@@ -78,9 +79,9 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// All changes since the backup windowStart must stay restorable, including those of other lines. A segment can
-		// be applied only to a backup of its own [Line]. So if another line has segments that are newer than
-		// windowStart, keep that line's last backup before windowStart.
+		// All changes made after the backup windowStart must stay restorable, whichever [Line] they belong to. A
+		// segment can be applied only to a backup of its own Line. So if l is not windowStart's Line and has segments
+		// newer than windowStart, keep l's last backup before windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -44,7 +44,7 @@ func parseSegment(name string, size int64) (s Segment, ok bool) {
 // lineLength is the number of hexadecimal digits that [LineName] returns.
 const lineLength = 12
 
-// LineName derives the name of a line from a seed. A line is one unbroken history of a cluster.
+// LineName hashes seed into a name for a [Line], one unbroken sequence of a cluster's revisions.
 func LineName(seed string) string {
 	sum := sha256.Sum256([]byte(seed))
 	return hex.EncodeToString(sum[:lineLength/2])
@@ -54,8 +54,8 @@ func isLine(name string) bool {
 	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
 }
 
-// Segments returns the segments of the named line (one unbroken history of a cluster), sorted by To and then by Time.
-// An empty name selects all lines.
+// Segments lists the [Segment] files of the named [Line], sorted by last revision (Segment.To) and then by time. An
+// empty name selects all lines.
 func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
 	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
 		if s, ok := parseSegment(name, size); ok {
@@ -72,10 +72,10 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest stored revision of the named [Line]. It considers backup m and the line's intact
-// segments. If m and a segment end at the same revision, Tip returns m's Mark.
+// Tip identifies the newest stored revision of a [Line], which is one unbroken sequence of a cluster's revisions. It
+// considers backup m and the line's intact segments. If m and a segment end at the same revision, Tip returns m.Mark.
 //
-// m may be nil. If there is neither a backup nor a segment, Tip returns the zero Mark.
+// m may be nil. If there is neither a backup nor a segment, Tip returns the zero [Mark].
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark

@@ -17,7 +17,7 @@ type Verified struct {
 	Revision int64
 	// Rows counts the rows of all groups.
 	Rows mvcc.Rows
-	// Hash is etcd's HashKV of the keys at Revision, without their history.
+	// Hash is etcd's HashKV of the keys at Revision, without their older versions.
 	Hash uint32
 	// EqualsMember is true if the hash of the restored backup equals the hash that the member reported for the backup.
 	EqualsMember bool
@@ -38,9 +38,9 @@ type Verified struct {
 // backup, or at a [Hole] (a range of missing revisions).
 type Check struct {
 	Plan *Plan
-	// next is the backup at which the plan ends, or nil.
+	// next is the backup that follows the segments of Check.Plan, or nil.
 	next *Manifest
-	// hole is the range of missing revisions that follows the plan's last revision, or nil.
+	// hole is the range of missing revisions that follows the last revision of Check.Plan, or nil.
 	hole *Hole
 }
 

@@ -41,10 +41,12 @@ const (
 	maxWaste = 16
 )
 
-// Layout is the result of Plan.
+// Layout describes a bbolt file before it is written: its number of pages, and the position of its root. [Plan]
+// computes it.
 type Layout struct {
 	root uint64
-	// namesPage is the page at which the tree of bucket names begins. Any unused pages come before this page.
+	// namesPage is the first page after the last bucket's rows and any padding. The rest of the top-level tree, which
+	// lists the buckets by name, is written from there.
 	namesPage uint64
 	pages     uint64
 }
@@ -82,7 +84,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page at which the tree of bucket names must begin (Layout.namesPage). It is 0 during Plan.
+	// planned is the page number that Plan computed for the start of the top-level tree, Writer.names. It comes from
+	// Layout.namesPage, and is 0 during Plan.
 	planned uint64
 	// names is the top-level tree, which lists the buckets by name. rows is the tree of the bucket that is being
 	// written, and name is that bucket's name.
@@ -139,8 +142,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: keys of %d bytes are too long for Reserve", maxKey)
 	}
-	// Reserve the leaf pages for the worst case. Each page has a header, and wastes up to 1/maxWaste of its space. The
-	// last leaf may be almost empty.
+	// Reserve enough leaf pages for the worst case. The constant is the number of bytes that rows then fill in a page:
+	// all but the header and up to 1/maxWaste of unused space. The last leaf may be almost empty.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
@@ -209,7 +212,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 // tree holds the pages of a B+ tree that are not written yet: the rightmost page of each level.
 type tree struct {
 	leaf leaf
-	// branches has one element per level, lowest first.
+	// branches holds the unwritten branch page of each level above the leaves, lowest level first.
 	branches []branch
 	// last is the greatest key so far; nil if there is none.
 	last []byte
@@ -220,7 +223,7 @@ type leaf struct {
 	count int
 	// bytes counts the bytes of keys and values.
 	bytes int
-	// During Plan, the fields elements and data stay empty.
+	// elements and data hold the leaf page's contents. They stay empty during [Plan], which only measures.
 	elements []leafElement
 	data     []byte
 }

@@ -38,7 +38,7 @@ type Cache struct {
 	// holders is the number of LimitGrowth calls whose release function has not been called yet.
 	holders int
 	// sizeBeforeHold is the cache's size just before LimitGrowth took effect. The cache shrinks back to this size when
-	// the last caller releases the limit.
+	// all callers of LimitGrowth have called release.
 	sizeBeforeHold int64
 	// unreserve releases the space that limitLocked last reserved to shrink the cache.
 	unreserve func()
@@ -84,13 +84,14 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			c.shrinkLocked(c.sizeBeforeHold) // Undo the growth, or repeated full scans would fill the cache.
+			// Shrink the cache to its size before the scans, or repeated full scans would fill it.
+			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}
 	})
 }
 
-// shrinkLocked evicts blocks until the cache is no larger than size, and then resets the limit to c.budget.
+// shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
 	// The cache's limit also covers memtables, but Pebble does not report how much it has reserved for them. So there
 	// is no way to compute the limit that leaves exactly size bytes for blocks. Instead, lower the limit in steps until
@@ -119,7 +120,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	switch {
 	case elapsed == 0:
 		c.budget = minBytes
-	case c.holders > 0: // A full scan is running, so ignore the misses.
+	case c.holders > 0:
+		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
 		// Grow only if the cache is filling up. Misses alone are not enough: LSM compactions also cause misses, but
 		// they add no blocks to the cache, so a larger cache would not help them.

@@ -17,7 +17,7 @@ import (
 // already open.
 type DB struct {
 	pebble *pebble.DB
-	// packed is a copy of Config.Packed.
+	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint, which both take the read lock. No other
@@ -32,7 +32,7 @@ type DB struct {
 // replacement describes a running Replace of [lower, upper). The zero value means that no Replace is running.
 type replacement struct {
 	lower, upper []byte
-	done         chan struct{} // closed when the Replace ends
+	done         chan struct{} // closed when the rows are no longer being replaced
 }
 
 func newDB(db *pebble.DB) *DB {
@@ -41,7 +41,7 @@ func newDB(db *pebble.DB) *DB {
 	return d
 }
 
-// touches reports whether rows in [lower, upper) are being replaced. A nil bound is unbounded.
+// touches reports whether a running DB.Replace overlaps [lower, upper). A nil bound is unbounded.
 func (r *replacement) touches(lower, upper []byte) bool {
 	return r.done != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
 }
@@ -59,7 +59,8 @@ func (d *DB) replace(lower, upper []byte, fn func() error) error {
 	return fn()
 }
 
-// NewIter opens an iterator. It waits while rows within its bounds are being replaced.
+// NewIter opens an iterator. If [Replace] is running on a range that overlaps the iterator's bounds, NewIter waits for
+// it to finish.
 func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	for {
 		before := d.replaceState.Load()

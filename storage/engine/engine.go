@@ -70,16 +70,16 @@ const (
 	// An LSM compaction starts once about unsortedBytes of data have been flushed. Writes stall if the unflushed
 	// memtables reach the same total size.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound the number of flushes that trigger an LSM compaction (see Config.runs). Until that
-	// compaction, each flush adds a sorted run that reads must visit.
+	// minRuns and maxRuns bound Config.runs, the number of memtable flushes after which an LSM compaction starts. Until
+	// that compaction, each flush adds a sorted run that reads must visit.
 	minRuns, maxRuns = 4, 16
 )
 
-// runs returns the number of flushes that trigger an LSM compaction.
+// runs returns the number of sorted runs at which an LSM compaction starts. Each memtable flush adds one run.
 func (c *Config) runs() int {
-	// If the memtables are small, allow more flushes before an LSM compaction. With a fixed number of flushes,
-	// 8 MiB memtables would make Pebble write 1.3 times as much to disk as 32 MiB memtables (measured with 1 KiB
-	// puts).
+	// The smaller the memtables, the more flushes it takes to trigger an LSM compaction. With a fixed number of
+	// flushes, Pebble would write 1.3 times as much to disk with 8 MiB memtables as with 32 MiB ones (measured with 1
+	// KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 

@@ -29,7 +29,7 @@ const MaxSuffix = 14
 // before every version of the same key.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }
 
-// AppendVersion terminates the prefix in key and adds a version. REQUIRES: main > 0, 0 <= sub < 1<<32.
+// AppendVersion appends the 0x00 terminator and the revision {main, sub} to key. REQUIRES: main > 0, 0 <= sub < 1<<32.
 func AppendVersion(key []byte, main, sub int64) []byte {
 	key = append(key, 0)
 	key = binary.BigEndian.AppendUint64(key, uint64(main))

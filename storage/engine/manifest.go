@@ -43,7 +43,7 @@ const (
 // support.
 var errUnknownManifest = errors.New("engine: unsupported edit in Pebble's MANIFEST file")
 
-// listing is the result of applying all edits of a manifest.
+// listing holds the live files and counters that result from applying all edits in Pebble's MANIFEST file.
 type listing struct {
 	comparer []byte
 	// numbers holds the newest values of tagLog, tagNextFile and tagLastSequence, indexed by tag.
@@ -136,7 +136,7 @@ func (l *listing) take(row []byte) error {
 	return l.apply(&e)
 }
 
-// field decodes one field.
+// field decodes the next tagged field of a record in Pebble's manifest.
 func (l *listing) field(r *fieldReader, e *edit) error {
 	began := r.rest
 	switch tag := r.number(); tag {
@@ -190,7 +190,7 @@ func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
 	}
-	// Process the edit's fields one kind at a time, as Pebble does, and not in the order of their encoding.
+	// Apply the manifest edit one kind of field at a time, as Pebble does, and not in the order of the encoding.
 	for _, b := range e.newBlobs {
 		b.field = bytes.Clone(b.field)
 		l.blobs[b.id] = b
@@ -232,7 +232,7 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether table t has a file of its own, or is part of a backing file that is in the listing.
+// backed reports whether sstable t has a file of its own, or is a virtual sstable whose backing file is in l.backings.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart

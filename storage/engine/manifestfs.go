@@ -48,7 +48,7 @@ func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, 
 	if cerr := f.Close(); cerr != nil {
 		return nil, cerr
 	}
-	if err != nil { // Let Pebble read the original. If it is damaged, Pebble's error is more precise.
+	if err != nil { // Let Pebble read the full manifest. If it is damaged, Pebble's error is more precise.
 		return fs.FS.Open(name, opts...)
 	}
 	return vfs.NewMemFile(short), nil

@@ -25,7 +25,7 @@ type ReadConfig struct {
 	// required.
 	Fatal func(err error)
 
-	longManifest int64 // see Config.longManifest
+	longManifest int64 // if not 0, overrides the constant longManifest; only tests set it
 }
 
 // OpenReadOnly opens a database that no other process has open, and changes nothing. It replays the

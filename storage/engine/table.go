@@ -37,7 +37,7 @@ func setTableOptions(opts *pebble.Options) {
 // objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack adjusts opts for a database with Config.Packed set.
+// pack sets opts for strong compression and no automatic LSM compactions (see Config.Packed).
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
@@ -55,7 +55,7 @@ func pack(opts *pebble.Options) {
 // bottomLevel is the LSM level in which Pebble puts the tables that Replace ingests.
 const bottomLevel = 6
 
-// TableWriter writes one table for Replace or Ingest.
+// TableWriter writes one SSTable, which [Replace] or [DB.Ingest] can add to a database.
 type TableWriter struct{ w *sstable.Writer }
 
 // NewTableWriter creates a table at path, in db's format. fs is db's file system.

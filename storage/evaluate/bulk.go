@@ -27,7 +27,7 @@ type UncountedError struct{ need []*keyCount }
 // Error implements error.
 func (*UncountedError) Error() string { return "evaluate: the keys to delete must be counted first" }
 
-// keyCount is the number of keys that a selection matches in one store.
+// keyCount holds the number of keys that an [mvcc.Selection] matches in one group's store.
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
@@ -38,14 +38,15 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how many changes recount may examine. After the first few attempts, each further attempt
-// doubles the limit. With a fixed limit, a steady stream of writes could keep the request from ever succeeding.
+// recountLimit returns how many changes [request.recount] may examine to bring the key count up to date. After the
+// first few attempts to count, each further attempt doubles the limit. With a fixed limit, a steady stream of writes
+// could keep the delete request from ever succeeding.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
 }
 
-// selectionID identifies a selection in one group.
+// selectionID identifies the keys that a bulk delete selects in one group, by range and optional lease.
 type selectionID struct {
 	group mvcc.GroupID
 	lease int64
@@ -62,7 +63,7 @@ func (c *keyCount) name() selectionID {
 	return k
 }
 
-// Counts holds the key counts for the bulk deletes of one request.
+// Counts holds the number of keys that each bulk delete of one request would delete, by group.
 type Counts map[selectionID]*keyCount
 
 type countsKey struct{}
@@ -77,15 +78,16 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the keys that the request would delete. The result also includes the counts that ctx carries from
-// earlier attempts.
+// Count counts the keys that the request would delete. If the request is a retry, the result also includes the
+// earlier counts that ctx carries (see [Counts.With]).
 func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
 	for _, c := range u.need {
 		n, err := c.count(ctx)
 		if errors.Is(err, mvcc.ErrUnsettled) {
-			continue // The request's next attempt will ask for this count again.
+			// The store cannot count these keys now. The request will ask for the count again when it is retried.
+			continue
 		}
 		if err != nil {
 			return nil, err
@@ -95,8 +97,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] had to leave some of the request's keys uncounted. Keys cannot be
-// counted while their store is applying a large write or a compaction ([mvcc.ErrUnsettled]).
+// Unsettled reports whether [UncountedError.Count] failed to count some of the keys that the request deletes. A group's
+// keys cannot be counted while the group applies a large write or a compaction ([mvcc.ErrUnsettled]).
 //
 // REQUIRES: counts was returned by u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -129,7 +131,8 @@ const (
 // errMany means that there are too many keys to delete one by one.
 var errMany = errors.New("evaluate: too many keys to delete one by one")
 
-// listAllowance returns how many keys the request may still delete one by one, or -1 for any number.
+// listAllowance returns how many more keys the request may delete individually instead of by a BulkDelete. It returns
+// -1 if there is no limit.
 func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
@@ -259,9 +262,9 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount fills in c's key count without scanning all the keys. It takes the count that was made for an earlier attempt
-// of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be updated, ok is false
-// and the caller must count the keys again.
+// recount sets c to the number of keys to delete, without scanning them all. It takes the count from an earlier
+// attempt of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be updated, ok
+// is false and the caller must count the keys again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -278,7 +281,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the unapplied keys before reading the store; see workingState.scan.
+	// Collect the keys with unapplied changes before reading the store. In this order, no key is missed; see
+	// workingState.scan.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}

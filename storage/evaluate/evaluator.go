@@ -23,14 +23,15 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g has joined the lease. A group must join a lease before it attaches keys to it. The
-	// core group records which groups have joined.
+	// Joined reports whether group g is registered as a user of the lease. A group must register before it attaches
+	// keys to the lease. The core group stores these registrations.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config connects evaluation to its member. Optional functions may be nil.
+// Config holds the settings and callbacks that a member provides for evaluating requests. Optional functions may be
+// nil.
 //
 // A member's Evaluators and its MultiGroup all have the same Config, except for the fields Next, NextAt and
 // Meanwhile.
@@ -38,7 +39,7 @@ type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Present returns the greatest revision that clients may see. It may be nil if there is only one group.
+	// Present returns the greatest revision that clients may see. This field may be nil if there is only one group.
 	Present func() int64
 	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
 	// Compacted is nil, the state's compacted revision is used.
@@ -49,11 +50,12 @@ type Config struct {
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
 	Mirroring func() bool
-	// Limits returns the limits for the requests of the next entry.
+	// Limits returns the bounds on how much one request may change. It is called at the start of each log entry.
 	Limits func() Limits
 	// Panicked is called when the evaluation of a request panics.
 	Panicked func(op Op, cause any, stack []byte)
-	// Time returns the current time in Unix milliseconds, or 0 if entries must not record times.
+	// Time returns the current time in Unix milliseconds. It returns 0 if the cluster's log format is too old to carry
+	// timestamps.
 	Time func() int64
 
 	// Next hands out the next revision. It is called once for each request that changes a key, when
@@ -68,14 +70,14 @@ type Config struct {
 	Meanwhile func()
 }
 
-// Limits bound what one request may change.
+// Limits holds the upper bounds on the changes of one request.
 type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits how many keys a request may delete one by one. 0 means no limit. Above the limit, Do returns an
-	// [*UncountedError]. The caller then counts the keys and retries the request, which deletes them in bulk (see
-	// bulk.go).
+	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit. Above the
+	// limit, Do returns an [*UncountedError]. The caller then counts the keys and retries the request, which logs their
+	// range instead (see bulk.go).
 	Listed int
 }
 
@@ -130,7 +132,7 @@ func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
 	return encoded, true
 }
 
-// Applied records that the oldest entry in flight has been applied.
+// Applied tells e that the oldest of its pending log entries has been applied to the group's state.
 func (e *Evaluator) Applied() {
 	done := e.entries[0]
 	e.entries = slices.Delete(e.entries, 0, 1)
@@ -167,7 +169,7 @@ func (e *Evaluator) Applied() {
 	}
 }
 
-// mayAttach implements scope.
+// mayAttach implements [scope]. It returns an error unless this group may attach keys to the lease with the given ID.
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
@@ -202,23 +204,24 @@ func (e *Evaluator) change(c *change) {
 	c.encode(e.effects)
 }
 
-// timeStep is the minimum interval between two recorded times, in milliseconds.
+// timeStep is the minimum interval between two timestamps in a group's log entries, in milliseconds.
 const timeStep = 1000
 
 // recordTime records the current time in the entry, normally at most once per timeStep.
 func (e *Evaluator) recordTime() {
 	now := e.cfg.Time()
-	// If the clock has gone backwards, record the time at once.
+	// If the clock has gone backwards, do not wait for timeStep to pass.
 	if now != 0 && (now >= e.lastTime+timeStep || now < e.lastTime) {
 		e.lastTime = now
 		e.effects.Time(now)
 	}
 }
 
-// grow implements scope.
+// grow implements scope. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// advanceRevision implements scope. It panics, because only a MultiGroup evaluates a Mirror.
+// advanceRevision implements [scope]. It must never be called, and panics. Only a migration's [Mirror] request skips
+// revisions, and a [MultiGroup] evaluates that request.
 func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
@@ -226,9 +229,9 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because an Evaluator never revokes a lease that can have keys outside the
-// core group (see mayRevoke).
+// revoked implements scope. It does nothing: an Evaluator revokes only leases whose keys must all be in the core
+// group (see mayRevoke), so it has no other groups to detach from the lease.
 func (e *Evaluator) revoked(int64) {}
 
-// mayHoldLeaseKeys implements scope.
+// mayHoldLeaseKeys implements scope. An Evaluator assumes that a group might hold keys of any lease.
 func (e *Evaluator) mayHoldLeaseKeys(int64, mvcc.GroupID) bool { return true }

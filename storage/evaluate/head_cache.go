@@ -15,8 +15,8 @@ const headOverhead = 96
 // The Evaluator keeps the cache up to date with the writes that it evaluates. Any write to the group that bypasses the
 // Evaluator is followed by Evaluator.Reset.
 type heads struct {
-	// The cache has two generations, and new entries go into the young one. When it is full, it replaces the old
-	// generation, and an empty map takes its place.
+	// young and old are the cache's two generations. New entries go into young. When young is full, it replaces old,
+	// and young starts empty again.
 	young, old map[string]headOrNone
 	bytes      int
 }

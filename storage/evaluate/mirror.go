@@ -196,8 +196,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves the revision of a [Mirror]'s first change, if any, and the Mirror's last revision.
-// The reservations prevent the Mirror's revisions from being published before they are applied.
+// reserveMirroredRevisions keeps the revisions that a [Mirror] request copies from another cluster from being published
+// before they are applied. It reserves the revision of the first change, if any, and the request's last revision.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

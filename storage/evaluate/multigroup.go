@@ -58,8 +58,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: start from the newest revision that clients can see, not from m.base. Any revisions between the two
-		// belong to groups that this batch does not touch.
+		// NB: start from the newest revision that clients can see, not from the greatest applied revision (m.base). Any
+		// revisions between these two belong to groups that this batch of requests does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
@@ -119,7 +119,7 @@ func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
 	return p
 }
 
-// core implements scope.
+// core returns the buffer for the core group's effects. It implements [scope].
 func (m *MultiGroup) core() *mvcc.Effects { return m.of(mvcc.CoreGroup).effects }
 
 // change implements scope.
@@ -138,7 +138,7 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	// If this is the first revision in p, precede it with a timestamp.
+	// Record the current time before the first revision in this group's effects.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
 		if now := m.cfg.Time(); now != 0 {
 			p.effects.Time(now)

@@ -43,7 +43,8 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0})) // A Mirror needs all groups.
+		// A Mirror copies changes from another cluster, and needs all groups.
+		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {
 			groups |= touches(r, op.Compare[i].Key, op.Compare[i].End)

@@ -79,7 +79,7 @@ const (
 // CompareResult is the relation that a Compare tests for.
 type CompareResult int8
 
-// The relations, numbered as in etcd.
+// The comparison operators of a transaction's conditions, numbered as in etcd.
 const (
 	CompareEqual CompareResult = iota
 	CompareGreater

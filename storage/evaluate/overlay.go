@@ -105,7 +105,7 @@ func (o *overlay) reset() {
 type workingState struct {
 	state State
 	heads heads
-	// overlay holds the changes in flight.
+	// overlay holds the changes of earlier requests that are evaluated but not yet applied.
 	overlay *overlay
 	// entries points to the entries in flight, followed by the entry being built.
 	entries *[]entry
@@ -119,13 +119,13 @@ type workingState struct {
 	tombstone *version
 }
 
-// note makes a change visible to the request's later ops.
+// note records that the request has changed key to version v, so that the request's later operations see the change.
 func (w *workingState) note(key string, v *version) {
 	w.own[key] = v
 	w.changed.add(key)
 }
 
-// forget discards the request's own changes.
+// forget discards the current request's changes. It keeps the unapplied changes of earlier requests.
 func (w *workingState) forget() {
 	w.bulk = nil
 	if len(w.own) == 0 {

@@ -22,7 +22,7 @@ type source interface {
 	noteCount(span mvcc.Span, n int64)
 }
 
-// revisionView reads a state at one revision.
+// revisionView is a [source] that reads keys at a fixed revision.
 type revisionView struct {
 	state Reader
 	rev   int64
@@ -74,14 +74,14 @@ type Extent struct {
 	Keys int64
 	// Bytes is an upper bound on the size of the KeyValues, encoded as protobuf fields with one-byte tags.
 	Bytes int64
-	// Count is the same as Result.Count.
+	// Count is the number of keys in the whole range, regardless of the limit, like Result.Count.
 	Count int64
 }
 
 // Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
-	// Begin, if set, is called with the size of the result before the first call of Take. Setting it costs an
-	// extra scan.
+	// Begin, if set, receives the number and total size of the range's key-value pairs, before the first call of Take.
+	// Setting Begin costs an extra scan of the range.
 	Begin func(Extent) error
 	// Take receives one key. kv and its bytes are valid only during the call.
 	Take func(kv *mvccpb.KeyValue) error
@@ -143,7 +143,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	return res, err
 }
 
-// measure returns the extent of a range without reading its values.
+// measure counts the keys of a range and bounds their encoded size, without reading the values.
 func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent, error) {
 	var e Extent
 	cur, err := src.scan(ctx, span)

@@ -26,7 +26,8 @@ type request struct {
 	//
 	// For a [Mirror], main stays 0, because each change keeps its revision from the source cluster.
 	main int64
-	// jumpTo is the revision that a Mirror advances to, or 0.
+	// jumpTo is the store's revision after a [Mirror] request has copied changes from another cluster. It is 0 unless
+	// such a request raises the revision.
 	jumpTo  int64
 	changes []change
 	// size is the approximate encoded size of the changes.
@@ -57,11 +58,11 @@ type request struct {
 	compact int64
 	// table names the table of records that the request changes, if any.
 	table string
-	// version is the new version of the table of records that the request changes.
+	// version is the new table version of request.table, a table of cluster data such as users or alarms.
 	version int64
 }
 
-// forget clears the request's changes. It saves their buffer in r.s for the next request.
+// forget clears r.changes, and saves the slice for the next request to reuse.
 func (r *request) forget() {
 	if cap(r.changes) > maxReusedChanges {
 		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
@@ -104,7 +105,8 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// setResultRevisions sets the final revisions in res and its nested results.
+// setResultRevisions corrects the revisions in res and its nested results. assumed is the provisional revision that
+// the evaluation used, and r.main is the final one.
 func (r *request) setResultRevisions(res *Result, assumed int64) {
 	switch {
 	case res.Revision == assumed:
@@ -124,7 +126,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	}
 }
 
-// renumber replaces the provisional revision in the versions that the request itself wrote.
+// renumber corrects the versions in kvs that the request itself wrote. from is the provisional revision that the
+// evaluation used, and to is the final one.
 func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	for _, kv := range kvs {
 		if kv.ModRevision == from {
@@ -139,7 +142,7 @@ func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 type change struct {
 	main, sub int64
 	key       []byte
-	// name is key as a string.
+	// name is change.key as a string, for use as a map key.
 	name        string
 	v           *version
 	leaseBefore int64
@@ -276,7 +279,7 @@ func (r *request) currentRevision() int64 {
 	return r.head
 }
 
-// change records a change. The request's later ops see it.
+// change records a put or delete of key, with v as the new version. Later operations of the same request see it.
 func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.assumeRevision()
 	if !v.deleted {

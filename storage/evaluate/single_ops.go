@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// On a retry, skip the scan and leave err set to errMany, because an earlier attempt has already found too many
-		// keys.
+		// If the request is being retried, an earlier attempt has found too many keys to delete one by one. So skip
+		// listSome, and leave err set to errMany.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -265,7 +265,8 @@ func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
-		// Read extra keys, because deferredFilter.finish may remove some.
+		// Read one extra key per change of this request. The lowered filters may match changed keys that
+		// deferredFilter.finish later removes.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose
@@ -343,7 +344,7 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // This is a retry, and an earlier attempt found too many keys.
+		return nil, errMany // An earlier attempt of this request found too many keys to delete one by one.
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}

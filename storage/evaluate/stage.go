@@ -46,16 +46,17 @@ type scope interface {
 	// mayRevoke returns an error if the lease must not be revoked.
 	// REQUIRES: the lease exists.
 	mayRevoke(lease int64) error
-	// change encodes the effect of c. It is called for the changes in the order of their revisions.
+	// change adds c to the effects of the log entry being built. Calls must be in revision order.
 	change(c *change)
-	// grow reserves space for changes of the given size.
+	// grow reserves the given number of bytes in the buffer of encoded effects. It may do nothing.
 	grow(bytes int)
 	// advanceRevision raises the revision to main, but changes no key.
 	advanceRevision(main int64)
 	// core returns the buffer for the core group's effects: the encoded changes to leases, to the compacted revision
 	// and to internal tables (see [Records]).
 	core() *mvcc.Effects
-	// revoked is called after the effect that revokes the lease has been encoded.
+	// revoked is called after a lease's revocation has been encoded, so that the scope can record that no group has
+	// keys of that lease any more.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
@@ -84,11 +85,12 @@ type stage struct {
 	// newest is the latest revision that this stage has assigned. For an [Evaluator], it starts at the state's applied
 	// revision. For a [MultiGroup], it starts at Config.Present, the latest revision that clients can see.
 	newest int64
-	// base is the greatest revision that any group had applied at MultiGroup.Begin. It is 0 for an Evaluator.
+	// base is the greatest revision that any group had applied when [MultiGroup.Begin] started the current batch. It is
+	// 0 if the stage belongs to an [Evaluator].
 	base int64
 	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
 	lastCompaction int64
-	// lastEntry is the number of the newest entry.
+	// lastEntry counts the log entries that this stage has begun, and so numbers them. It is not a raft index.
 	lastEntry uint64
 	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry
@@ -96,7 +98,7 @@ type stage struct {
 	changes []change
 }
 
-// entry records what a log entry has added to the overlay.
+// entry records the changes that one log entry has added to the [overlay], the set of unapplied changes.
 type entry struct {
 	number uint64
 	// first is the entry's lowest revision, or 0.
@@ -223,7 +225,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	return res, nil
 }
 
-// noteRevisions records that the entry has changes in the revisions [first, last].
+// noteRevisions records that the log entry being built contains revisions from first to last, inclusive.
 func (s *stage) noteRevisions(in *entry, first, last int64) {
 	if first <= s.newest {
 		panic(fmt.Sprintf("evaluate: revision %d is out of order: the previous revision is %d", first, s.newest))

@@ -24,7 +24,8 @@ type applier struct {
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
 	// newer configuration.
 	conf *raftpb.ConfState
-	// entries is scratch space. It lists the entries of the current batch that take effect.
+	// entries is scratch space. It lists the entries that are being applied, without the skipped ones (see
+	// [appliedEntry]).
 	entries []appliedEntry
 	// failed is set once a task has failed. No later task may run.
 	failed bool
@@ -133,7 +134,8 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	// Set the flag in advance, because a.do may never return: a failed write to the state can terminate this goroutine.
+	// Set a.failed before calling a.do, which might never return: a failed write to the state can terminate this
+	// goroutine.
 	a.failed = true
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
@@ -171,8 +173,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// Leave this entry for the next batch. A long entry or a fence must be the first of its batch (see
-			// mvcc.Store.IsLong and Line.Applied).
+			// Leave this entry for the next batch. A very large entry (see mvcc.Store.IsLong) must be the first of its
+			// batch. So must a fence, the entry that begins an epoch (see Line.Applied).
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -234,12 +236,12 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
-	notify(later) // Notify the listeners last, so that the loop can continue while they run.
+	notify(later) // Answer the proposals last, so that the group's raft loop can continue meanwhile.
 	return n, nil
 }
 
-// isLong reports whether an entry must start a new batch because of its size (see [mvcc.Store.IsLong]). The last piece
-// of a split entry always counts as long.
+// isLong reports whether a log entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). If an entry
+// was split over several raft entries, the last of them always counts as long.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

@@ -90,12 +90,12 @@ func (g *Group) ProposeConfChange(oldConf Replicas, change ConfChange, member ui
 type confGuard struct {
 	// epoch is the epoch of the sequencer that proposed the change.
 	epoch uint64
-	// confDigest is the digest of the configuration before the change.
+	// confDigest is the hash of the group's voters and learners before the configuration change.
 	confDigest uint64
 }
 
-// append encodes the context of a configuration change: the guard's two fields, 8 bytes each, followed by row. The
-// encoding is part of the log's format, and should not be changed.
+// append encodes the Context field of a raftpb.ConfChange. The field holds c.epoch and c.confDigest, 8 bytes each,
+// followed by row, which describes the member. The encoding is part of the log's format, and should not be changed.
 func (c confGuard) append(row []byte) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 16+len(row)), c.epoch)
 	return append(binary.BigEndian.AppendUint64(b, c.confDigest), row...)
@@ -221,8 +221,8 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The configuration r is out of date if the log holds an unapplied configuration change, as it can on a joining
-	// member. The search below looks for such a change, but sees only entries that are on disk. So return false while
+	// The voter list in r is stale if the log holds an unapplied configuration change, as it can on a joining member.
+	// The search below looks for such a change, but sees only entries that are on disk. So return false while log
 	// writes are pending. The candidate will ask for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false

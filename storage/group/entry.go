@@ -57,7 +57,7 @@ func (c *compressor) buffer(bytes int) []byte {
 	return make([]byte, 0, bytes)
 }
 
-// free keeps an unused buffer for reuse.
+// free gives b back to the compressor, which may reuse it. The caller must not use b afterwards.
 func (c *compressor) free(b []byte) {
 	if cap(b) > cap(c.spare) && cap(b) <= maxScratch {
 		c.spare = b
@@ -86,7 +86,7 @@ func (c *compressor) compress(data []byte) []byte {
 	dst := c.scratch
 	n := 1 + s2.MaxEncodedLen(len(data))
 	if n == 0 {
-		return data // too long for S2
+		return data // too long for the S2 compressor
 	}
 	if len(dst) < n {
 		if dst = make([]byte, n); n <= maxScratch {
@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. The function takes at most one byte from each 8-byte
-	// word, so its input must have at least worthSampling bytes.
+	// sampled is the number of bytes that looksRandom examines. It takes at most one byte from each 8-byte word.
+	// worthSampling is therefore the minimum size of its input.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -118,7 +118,7 @@ func looksRandom(data []byte) bool {
 		// same byte of each integer.
 		counts[data[i*step&^7+i%8]]++
 	}
-	// For random bytes, the sum of the squared counts is close to this constant. For text it is many times larger.
+	// expected is the mean sum of the squares of counts if the bytes are random. For text the sum is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {
@@ -176,7 +176,7 @@ type entry struct {
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte
-	// others holds the effects on the other groups if kind is KindDecision.
+	// others holds the effects on the groups other than core, if kind is KindDecision.
 	others []byte
 }
 

@@ -25,8 +25,8 @@ const (
 	// TokenKeyFormats gives each member its own key for signing tokens. Members announce their keys to each other and
 	// do not store them (storage/auth, token.go).
 	TokenKeyFormats Formats = 2
-	// PieceFormats adds entries that are split into pieces: KindPiece, KindEnd, and the rows that stage the pieces
-	// (storage/mvcc, staged.go).
+	// PieceFormats lets a large entry be split across several raft log entries. It adds KindPiece, KindEnd, and the
+	// rows that store the pieces until the entry is complete (storage/mvcc, staged.go).
 	PieceFormats Formats = 3
 	// TimeFormats adds the times of revisions to entries and to the state (storage/mvcc, times.go).
 	TimeFormats Formats = 4
@@ -37,7 +37,7 @@ const (
 	// member's log files.
 	LogFileFormats Formats = 6
 
-	// NewestFormats is the newest level that this binary reads.
+	// NewestFormats is the highest level of data formats that this binary can read.
 	NewestFormats = LogFileFormats
 )
 

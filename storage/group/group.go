@@ -34,7 +34,7 @@ var (
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
 	// ErrNoLeader means that no leader is known. The request had no effect.
 	ErrNoLeader = errors.New("group: no leader")
-	// ErrTimeout means that a read's confirmation took too long.
+	// ErrTimeout means that a request or a leadership transfer took too long. A write may still take effect.
 	ErrTimeout = errors.New("group: request timed out")
 	// ErrTooManyRequests means that the group's queue is full. The request had no effect.
 	ErrTooManyRequests = errors.New("group: too many requests")
@@ -68,7 +68,7 @@ type Observer interface {
 	// Restoring is called before a received snapshot becomes readable. Versions below revision floor can be missing
 	// from the snapshot.
 	Restoring(floor int64)
-	// Restored is called instead of Applied after a snapshot.
+	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
 	// LeadershipChanged is called on the loop when this replica starts or stops leading. A new leader first applies all
 	// entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
@@ -78,8 +78,8 @@ type Observer interface {
 	Fenced(epoch, completed uint64)
 	// Changed is called on the loop when the leader or the term in Status changes.
 	Changed()
-	// Configured is called when raft can accept the next configuration change. Applied or Restored has already reported
-	// the last one.
+	// Configured is called when raft can accept the next configuration change. The previous change has already been
+	// reported by a call of Applied or Restored.
 	Configured()
 }
 
@@ -117,7 +117,8 @@ type Config struct {
 	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.Meanwhile.
 	Evaluation evaluate.Config
 	Observer   Observer
-	// PieceBytes is the size of the pieces of a long entry. The default is 1 MiB.
+	// PieceBytes is the uncompressed size of the pieces into which a very large entry is split. Each piece is a raft
+	// entry. The default is 1 MiB.
 	PieceBytes int
 	// Core is this member's replica of the core group. It is nil in the Config of core itself.
 	Core Core
@@ -170,9 +171,9 @@ type Group struct {
 	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
 	// placeholder.go.
 	lent [][]byte
-	// lentTerm is the raft term of the entries in Group.lent.
+	// lentTerm is the raft term in which the placeholders for the data in Group.lent were proposed.
 	lentTerm uint64
-	// lentSize is the total size of the entries in Group.lent.
+	// lentSize is the total size in bytes of the large entries that were proposed as placeholders (Group.lent).
 	lentSize int
 	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see placeholder.go).
 	lendFrom int
@@ -211,7 +212,7 @@ type Group struct {
 	// sole is set if this member is the sequencer and the only voter. No other member can then take over, so this
 	// member need not confirm that it is still the sequencer.
 	sole atomic.Bool
-	// replicas mirrors conf for other goroutines.
+	// replicas is a copy of the raft configuration (Group.conf) that any goroutine may read.
 	replicas atomic.Pointer[Replicas]
 	counts   counts
 	// ready is closed when the group becomes able to evaluate requests for the first time.
@@ -456,9 +457,9 @@ func (g *Group) step(m *raftpb.Message) {
 		// once.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// This replica was removed from the group, but the only remaining voter still needs its vote. Raft refuses a
-		// candidate whose log is behind, so rewrite the request to make the candidate's log look newer. Raft still
-		// grants only one vote per term.
+		// The group's only remaining voter is campaigning, and still needs the vote of this removed replica. Raft
+		// refuses a candidate whose log is behind, so rewrite the vote request to make the candidate's log look newer.
+		// Raft still grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -481,7 +482,7 @@ func (g *Group) handleReady() {
 		for g.rn.HasReady() {
 			g.handleOne(g.rn.Ready())
 		}
-		// Start a round of confirmation for the waiting reads. This may give raft more work, so check HasReady again.
+		// Issue a ReadIndex request for the waiting reads. This may give raft more work, so check HasReady again.
 		g.reads.serve(g)
 		if !g.rn.HasReady() {
 			break
@@ -597,7 +598,8 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds the deferred hard state g.unwritten to m, if m has entries but no hard state of its own.
+// addCommit adds a commit index whose write was deferred (g.unwritten) to m, a request to append to the log. It does so
+// only if m has entries and no raft HardState of its own.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
@@ -620,7 +622,8 @@ func (g *Group) write(m *raftpb.Message) {
 // batch to the applier would take longer than applying it.
 const fewRequests = 2
 
-// mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may do so.
+// mayApplyInline reports whether the group's loop may apply entries instead of passing them to the applier. Only a sole
+// voter under light load may do so.
 func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
@@ -635,7 +638,7 @@ func (l *Log) changesVote(m *raftpb.Message) bool {
 	return m.GetTerm() != l.hard.GetTerm() || m.GetVote() != l.hard.GetVote()
 }
 
-// noteApplied updates the loop's state after the applier has applied a batch.
+// noteApplied updates the state of the group's loop after the applier has applied a batch of committed entries.
 func (g *Group) noteApplied(a appliedNote) {
 	if a.epoch == g.seq.epoch {
 		for range a.evaluated {

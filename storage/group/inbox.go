@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// inputs holds the pending inputs of the loop.
+// inputs holds the work that is queued for a group's event loop.
 type inputs struct {
 	proposals []*Proposal
 	reads     []*read
@@ -30,25 +30,26 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response is the message that tells raft that the entries are applied, or nil.
+	// response tells raft that a set of committed entries is applied. If the set takes several batches, response is nil
+	// in all but the last.
 	response *raftpb.Message
-	// epoch is the epoch of the batch's own entries: those that this member proposed and that were still in flight (see
-	// [inflightQueue]).
+	// epoch is the epoch of the applied entries that this member proposed and still had in its [inflightQueue].
 	epoch uint64
-	// own counts the entries in the batch that this member proposed and that were still in flight.
+	// own counts the applied entries that this member proposed and still had in its [inflightQueue].
 	own int
-	// evaluated counts the entries in the batch that this member's evaluator produced and that were still in flight. A
-	// split entry counts once, in the batch that has its last piece.
+	// evaluated counts the entries that are counted in appliedNote.own and came from this member's evaluator. A split
+	// entry counts once, in the batch that has its last piece.
 	evaluated int
-	// calls holds the callbacks of the batch's entries that this member proposed. The loop runs them if the epoch is
-	// still current.
+	// calls holds the callbacks of the applied entries that this member proposed. The group's loop runs them if
+	// appliedNote.epoch is still the current epoch.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
 	// sequencer's epoch. After it, the group drops entries of earlier epochs.
 	fence uint64
-	// completed is the ID of the group's last completed multi-group change, as of the batch's last fence.
+	// completed is the ID of the last multi-group change that the group had completed before the fence in
+	// appliedNote.fence.
 	completed uint64
-	// term is the term of the last entry.
+	// term is the raft term of the last entry in the applied batch.
 	term uint64
 }
 
@@ -99,8 +100,8 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// setAwaitsAppend records whether the loop is about to wait for a log append. The loop calls this method before it
-// blocks.
+// setAwaitsAppend records whether the group's loop is about to wait for a write to the raft log. During that wait, new
+// requests need not wake the loop. The loop calls this method before it blocks.
 func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -124,11 +125,11 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Most applied batches can wait until the loop next evaluates requests. A batch is urgent only if it contains one
-	// of these:
+	// Most notes of applied entries need not wake the loop: they can wait until it next evaluates requests. A note is
+	// urgent only if it covers one of these:
 	//   - a fence, the entry that starts a sequencer's epoch
 	//   - an entry with a callback
-	//   - a piece of a long entry, other than its last piece
+	//   - a piece of an entry that was split because of its size, except the last piece
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -11,7 +11,7 @@ type inflightQueue struct {
 	// fed is the number of entries proposed to raft, so entries[fed:] have yet to be proposed. [inflightQueue.rewind]
 	// resets it to 0.
 	fed int
-	// fedBytes is the total size of entries[:fed].
+	// fedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
 	fedBytes int
 }
 
@@ -23,7 +23,7 @@ type inflightEntry struct {
 	data  []byte
 	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if the evaluator produced the entry.
+	// evaluated is set if Group.eval built the entry from requests. It must then be told when the entry is applied.
 	evaluated bool
 	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
 	applied func(index uint64)
@@ -68,7 +68,7 @@ func (q *inflightQueue) hasUnproposed() bool {
 	return q.fed < len(q.entries)
 }
 
-// rewind marks all entries as not proposed, so that inflightQueue.next starts again at the oldest entry.
+// rewind marks all entries in flight as not yet proposed to raft, so that they are proposed again, oldest first.
 func (q *inflightQueue) rewind() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -88,7 +88,7 @@ func (q *inflightQueue) wait(ps []*Proposal) bool {
 	return true
 }
 
-// take removes the oldest entry if it has the given epoch, number and piece.
+// take removes and returns the oldest entry in flight, if its fields epoch, number and piece equal the arguments.
 func (q *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -113,8 +113,8 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 // takeUpTo is called after a snapshot is restored. If the snapshot already contains the oldest entry in flight,
 // takeUpTo removes that entry from the queue and returns it.
 //
-// The arguments describe the snapshot: it contains the epoch's entries up to and including number, and the first
-// stagedPieces pieces of the next entry.
+// The snapshot contains the given epoch's entries up to and including the given entry number. If the next entry was
+// split into pieces, the snapshot also contains the first stagedPieces of them.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

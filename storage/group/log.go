@@ -17,7 +17,7 @@ import (
 // entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
-// sizeStep is the approximate number of bytes between two sizeMarks.
+// sizeStep is how often a Log records its cumulative size in Log.sizes: about once per sizeStep bytes of entries.
 const sizeStep = 1 << 20
 
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
@@ -62,23 +62,24 @@ type Log struct {
 	tailSize int
 	// alone is set if there is no other replica, so applied entries need not be cached.
 	alone bool
-	// bytes is the running total of the sizes of the stored entries.
+	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
 	// sizes records the value of Log.bytes at some log indexes, in index order. The records are about sizeStep bytes
 	// apart.
 	//
 	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
-	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
+	// applied is the index of the last applied entry. Entries up to this index may be evicted from the in-memory cache
+	// (Log.tail).
 	applied uint64
 	// raftApplied is the applied index as raft knows it. Truncate keeps the entries after it, because raft may still
 	// request them.
 	raftApplied uint64
 	// hasRaftApplied is set once setRaftApplied has been called.
 	hasRaftApplied bool
-	// begun is set once the log has been bootstrapped.
+	// begun is set if the log has ever been written to disk (see [Log.Bootstrapped]).
 	begun bool
-	// restarting is set while the log is being restarted after a snapshot.
+	// restarting is set while the log is being reset to begin after a snapshot. It disables truncation.
 	restarting bool
 	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
@@ -241,7 +242,7 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable records that a message's writes are durable.
+// stable updates the in-memory log once the hard state, snapshot and entries of the raft message m are durable.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -318,14 +319,16 @@ func (l *Log) BytesBehind(index uint64) int64 {
 // PinnedBytes returns the disk space that cannot be freed while the entry at index is kept.
 func (l *Log) PinnedBytes(index uint64) int64 { return l.logs.PinnedBytes(l.group, index) }
 
-// setApplied records the state's applied index. Entries up to it may be evicted from the tail.
+// setApplied records the last index applied to the state. Entries up to that index may be evicted from l.tail, the
+// in-memory cache of the newest entries.
 func (l *Log) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.applied = index
 }
 
-// setAlone records whether this is the only replica.
+// setAlone records whether the raft group has only one replica. With no followers to serve, the log need not cache
+// applied entries.
 func (l *Log) setAlone(alone bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -351,7 +354,8 @@ func (l *Log) Truncate(index uint64) error {
 	if l.hasRaftApplied && index <= l.last {
 		index = min(index, l.raftApplied)
 	}
-	// index can exceed l.last if a snapshot has been ingested but the log has not been restarted yet.
+	// index can exceed l.last if the state has ingested a snapshot, but the log has not yet been reset to the
+	// snapshot's index.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -378,7 +382,7 @@ func (l *Log) Truncate(index uint64) error {
 	}
 	l.truncations.Add(1)
 	l.mu.Unlock()
-	// No sync is needed. If a crash loses this write, the next truncation drops the entries.
+	// The truncation needs no sync. If a crash loses it, the next truncation drops the same entries.
 	change := raftlog.Change{Group: l.group, Truncate: &raftlog.Position{Index: index, Term: term}}
 	if err := l.logs.Write([]raftlog.Change{change}, false); err != nil {
 		return fmt.Errorf("group: cannot truncate the raft log: %w", err)

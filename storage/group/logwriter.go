@@ -26,7 +26,7 @@ type LogWriter struct {
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool
-	changes []raftlog.Change // scratch
+	changes []raftlog.Change // reusable buffer for the log changes of one write
 
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	queue   []appendRequest
@@ -82,8 +82,8 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes a message and calls r.done, both on the caller's goroutine. It does nothing and returns false if
-// another write is running or queued. REQUIRES: no message of r.log is queued.
+// writeNow writes r's raft message to the log and calls r.done, both on the caller's goroutine. It does nothing and
+// returns false if another write is running or queued. REQUIRES: no message for r.log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writeMu.TryLock() {
 		return false

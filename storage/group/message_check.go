@@ -24,8 +24,8 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("this message type must not be sent between members")
-	// errPlaceholder is the error for an entry that is only a placeholder (placeholder.go). An older version of this
-	// program could send one.
+	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
+	// placeholder.go). An older release could send such an entry.
 	errPlaceholder = errors.New("an entry holds a placeholder instead of its data")
 )
 

@@ -21,8 +21,8 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked counts the calls of yieldToRaft. It keeps increasing during a long evaluation, which shows that the loop
-	// is not stuck.
+	// worked keeps increasing while the group's loop evaluates a slow request, which shows that the loop is not stuck.
+	// It counts the calls of yieldToRaft.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.

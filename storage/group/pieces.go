@@ -15,9 +15,10 @@ import (
 // The changes take effect with the last piece (docs/protocol.md, 2).
 
 const (
-	// defaultPieceBytes is the uncompressed size of a piece.
+	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
 	defaultPieceBytes = 1 << 20
-	// An entry is cut into pieces only if it is larger than wholePieces*Config.PieceBytes. Few requests are that large.
+	// An entry is split into several raft entries only if it is larger than wholePieces*Config.PieceBytes. Few requests
+	// are that large.
 	wholePieces = 4
 	// maxFedBytes limits the total size of the pieces of split entries that are proposed but not yet applied. These
 	// pieces occupy the disk and the network, and so delay other groups.
@@ -129,7 +130,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	return whole, true, batch.Unstage()
 }
 
-// isEnd reports whether data is the last piece of an entry.
+// isEnd reports whether data is the last piece of a large entry that was split into several raft entries.
 func isEnd(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindEnd
 }

@@ -67,8 +67,8 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// resolvePlaceholdersIn replaces the placeholders in entries. It skips placeholders from other terms: an older version
-// of this program may have left them in the log.
+// resolvePlaceholdersIn restores the real data of entries that were proposed as short placeholders to avoid a copy.
+// It skips placeholders from terms other than g.lentTerm: an older release may have left them in the log.
 func (g *Group) resolvePlaceholdersIn(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isPlaceholder(e) && e.GetTerm() == g.lentTerm {

@@ -15,7 +15,7 @@ import (
 type Proposal struct {
 	// Caller is arbitrary data for the caller's use.
 	Caller any
-	// Executor is the group or forwarder that executes the proposal.
+	// Executor executes the proposal, either in a local [Group] or by forwarding it to another member.
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
@@ -31,7 +31,7 @@ type Proposal struct {
 	trace *tracing.Request
 }
 
-// Executor executes a Proposal. It is either a Group or a forwarder to another member.
+// Executor executes a Proposal. It is either the local Group, or a call that forwards the proposal to another member.
 type Executor interface {
 	// Abandoned is called when the caller stops waiting for the outcome.
 	Abandoned()
@@ -84,7 +84,8 @@ func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 // Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that was not submitted to a Group. The caller must then call Finish.
+// Answer sets the outcome of a proposal that no local Group handles, such as one that is forwarded to the sequencer.
+// The caller must then call Finish.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {

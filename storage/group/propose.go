@@ -15,9 +15,9 @@ type seqState struct {
 	epoch uint64
 	// fenced is set once the group has applied the fence, the log entry that starts the epoch.
 	fenced bool
-	// begun is set once the group may evaluate requests.
+	// begun is set by [Group.Begin], which allows the group to evaluate requests in this epoch.
 	begun bool
-	// number is the number of the last proposed entry.
+	// number identifies the last proposed entry. The sequencer numbers a group's entries consecutively within an epoch.
 	number uint64
 	// hold is the callback that was passed to [Group.Hold]. The loop calls it once no log entries are in flight.
 	hold func()
@@ -26,13 +26,16 @@ type seqState struct {
 	// queueFirst lets queued requests run before the next [Group.Hold] pauses evaluation, so that a series of holds
 	// cannot starve them. [Group.Release] sets it.
 	queueFirst bool
-	// drain pauses evaluation until all entries in flight are applied.
+	// drain is set when a request must wait for unapplied changes ([evaluate.ErrDrain]). It pauses evaluation until all
+	// entries in flight are applied.
 	drain bool
-	// lead and term are raft's leader and term at the time when the entries in flight were last proposed.
+	// lead and term are raft's leader and term when the entries in flight were last proposed. If either changes, the
+	// entries are proposed again.
 	lead, term uint64
 	// quiet counts the ticks for which the entries in flight have made no progress (see quietTicks).
 	quiet int
-	// dropped is set if raft has dropped a proposal that must be repeated.
+	// dropped is set if raft has refused a proposal. No more entries are proposed until proposeAgain retries the
+	// entries in flight.
 	dropped bool
 }
 
@@ -152,9 +155,10 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the entry was appended in a term other than appliedTerm. A new leader's commit index can be
-			// out of date until it commits an entry of its own term, so the members may have stored an index that is
-			// too low. The leader of appliedTerm is safe, because an entry of its term was already applied.
+			// Try again if this empty entry was appended in a term other than appliedTerm. A new leader's commit index
+			// can be out of date until it commits an entry of its own term. So the members may have stored a commit
+			// index that is too low. This cannot happen in appliedTerm, because an entry of that term was already
+			// applied.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -291,8 +295,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the minimum size of a large request. If an entry holds a single large request, evaluateEntry does not
-// preallocate the entry's whole buffer.
+// largeRequest is a request size in bytes. If an entry holds only one request of at least this size, evaluateEntry does
+// not preallocate the entry's whole buffer.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -364,8 +368,8 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err asks the caller to submit the request again in another form: as a multi-group request,
-// or with the number of keys that it deletes. Such an error can be returned at once, without waiting for the entries in
+// isRedirect reports whether err asks the caller to resubmit the request, either as a multi-group request or after
+// counting the keys that it deletes. Such an error can be returned at once, without waiting for the log entries in
 // flight.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
@@ -415,7 +419,7 @@ func (u *unconfirmed) fail(err error) {
 	}
 }
 
-// answerApplied answers requests once all entries in flight are applied.
+// answerApplied answers ps, which are requests that changed nothing, once all log entries now in flight are applied.
 func (g *Group) answerApplied(ps []*Proposal) {
 	if len(ps) == 0 || g.applier.flight.wait(ps) {
 		return

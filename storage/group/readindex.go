@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// read is a request to confirm that this replica leads.
+// read is a ReadIndex request. It asks raft to confirm that this replica is still the group's leader.
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {
@@ -19,9 +19,9 @@ func (r *read) finish(g *Group, err error) {
 // the queue.
 type readQueue struct {
 	waiting []*read
-	// asked holds the reads of the current round.
+	// asked holds the reads that wait for the current round of heartbeats to confirm the leadership.
 	asked []*read
-	// number identifies the current round.
+	// number identifies the current round of heartbeats, which confirms leadership for a batch of reads.
 	number uint64
 	// ticks counts the ticks since the current round's request was last sent.
 	ticks int

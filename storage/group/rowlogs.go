@@ -194,7 +194,8 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	return nil
 }
 
-// dropRows drops the entries whose index is <= upTo, and makes the log begin after position p.
+// dropRows deletes the entries of g's raft log whose index is <= upTo. It records p as the index and term at which the
+// log is truncated.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

@@ -19,7 +19,7 @@ type Rows interface {
 	Drop()
 }
 
-// Incoming is a received snapshot.
+// Incoming is a raft snapshot received from another member.
 type Incoming struct {
 	// Message is the MsgSnap. Its metadata describes Rows.
 	Message *raftpb.Message
@@ -41,7 +41,7 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 // on the group's loop.
 func (g *Group) handleReadError(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
-		// This replica has not applied the unreadable entries yet, and cannot continue without them.
+		// This replica has not applied the entry at index yet, and cannot continue without it.
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
@@ -68,7 +68,8 @@ func (g *Group) StepSnapshot(in *Incoming) {
 	}
 }
 
-// restore hands a snapshot to the applier, after raft has accepted the snapshot.
+// restore passes a received snapshot to the group's [applier], which installs it. m is raft's request to install that
+// snapshot.
 func (g *Group) restore(m *raftpb.Message) {
 	index := m.GetSnapshot().GetMetadata().GetIndex()
 	for i, in := range g.incoming {
@@ -160,9 +161,10 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.deferredAppends) > 0 {
 		next := g.deferredAppends[0]
 		g.deferredAppends = g.deferredAppends[1:]
-		// Stop at the next snapshot, because raft requires the writes to be done in order.
+		// Stop at the next message with a snapshot. Later messages must wait for it, because raft requires log writes
+		// to be done in order.
 		if next.Snapshot != nil {
-			return // Group.restored writes this message once its snapshot is restored.
+			return // This function runs again for next, once that snapshot is restored.
 		}
 		g.log(next)
 	}
@@ -250,7 +252,8 @@ type Progress struct {
 	Active bool
 }
 
-// Progress calls fn on the loop with the progress of each replica.
+// Progress calls fn on the group's loop with the replication progress of each replica. The map is empty unless this
+// replica is the raft leader.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

@@ -22,7 +22,8 @@ func (g *Group) yieldToRaft() {
 	g.handleReady()
 }
 
-// handleRaft processes the raft messages in box, and adds box's read requests to g.reads.waiting.
+// handleRaft processes the raft messages taken from the group's inbox, and adds the reads taken from it to
+// g.reads.waiting.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

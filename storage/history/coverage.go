@@ -62,7 +62,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 // intervals holds the sorted intervals of each group. It is copied on write.
 type intervals map[mvcc.GroupID][]Interval
 
-// readIntervals reads all 'c' rows.
+// readIntervals reads, for each group, the intervals of revisions whose replaced versions were copied to the history.
 func readIntervals(db *engine.DB) (intervals, error) {
 	all := intervals{}
 	err := each(db, tableCoverage, func(key, row []byte) error {
@@ -73,7 +73,8 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover adds an interval to a group's list and returns the merged list. It writes the changed rows to batch.
+// cover merges the interval more into have, the sorted revision intervals of group g, and returns the new list. Each
+// interval is stored as a row, and cover updates these rows in batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

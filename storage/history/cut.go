@@ -26,16 +26,19 @@ func isLarge(n, limit int64) bool { return n > limit/4 }
 // remaining versions.
 func cutTarget(limit int64) int64 { return limit - limit/4 }
 
-// cut describes the deletion of some of the versions in a [slot], a ten-minute period of the history.
+// cut describes the deletion of the oldest versions in a [slot], a ten-minute period of the history. It is used for a
+// slot that is too large to delete whole.
 type cut struct {
 	slot slot
-	// class selects the versions to delete. It is -1 for all classes.
+	// class selects the versions to delete by their [class], a set of keys with the same limits. -1 selects all
+	// classes.
 	class int
-	// keep is roughly how many bytes on disk the cut leaves in this slot, for the selected class.
+	// keep is roughly how many bytes on disk remain in c.slot after the deletion. It counts only the keys that c.class
+	// selects.
 	keep int64
 }
 
-// bounds returns the ranges of engine keys from which c deletes versions.
+// bounds returns the ranges of Pebble keys that hold the versions of c.class in the time slot c.slot.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
@@ -76,7 +79,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// A cut needs free disk space, because it rewrites the remaining versions before it frees anything.
+	// The deletion needs free disk space, because it rewrites the remaining versions before it frees anything.
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
@@ -107,7 +110,8 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history may lack versions that were replaced at or before rev.
+// noteCut records that the history may be incomplete because of the deletion c. Versions that were replaced at or
+// before rev may be missing.
 // REQUIRES: revTime is at or after the time of rev.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
@@ -117,7 +121,7 @@ func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	})
 }
 
-// deleteReplaced deletes the versions that were replaced at or before rev.
+// deleteReplaced deletes the versions in the given row range that were overwritten or deleted at or before rev.
 func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
@@ -169,7 +173,7 @@ type replacedRow struct {
 	replacedBy int64
 }
 
-// userKey returns the user key.
+// userKey returns the client's key: the engine key without its slot prefix and version suffix.
 func (r *replacedRow) userKey() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
@@ -185,7 +189,7 @@ func (r *replacedRow) sameUserKey(other *replacedRow) bool {
 	return err == nil && otherErr == nil && bytes.Equal(key, before)
 }
 
-// rowsPerRead is how many rows are read at once.
+// rowsPerRead is the batch size, in rows, for reading and deleting old versions in the history's database.
 const rowsPerRead = 1 << 12
 
 // forEachRow calls fn for each version in a key range. The range must lie within one time [slot].
@@ -200,8 +204,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, so it must not run after forEachRow has returned. Call it outside
-		// st.do, because st.do can return before its callback does if the database fails.
+		// Call findReplacing outside st.do. If the history's database fails, st.do can return while its callback still
+		// runs. findReplacing reads the member's state, which must not be used after forEachRow has returned.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -220,8 +224,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows reads a batch of rows from the key range [lower, upper). It also returns the key at which the next batch starts,
-// or nil if no rows remain. It sets replacedBy only for tombstones.
+// rows reads a batch of stored versions from the engine keys in [lower, upper). It also returns the key at which the
+// next batch starts, or nil if no versions remain. It sets replacedRow.replacedBy only for tombstones.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -297,7 +301,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Start the search somewhat before last.Time. Clocks can go back, so an earlier revision may have a later time.
+		// Clocks can go back, so an earlier revision may have a later time. Scan the recorded times from somewhat
+		// before last.Time.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -325,10 +330,10 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 // has more than maxBuckets buckets, the bucket width doubles.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions. It includes the versions that are in no bucket, because it is unknown at which
-	// revision they were replaced.
+	// total is the size of all versions. It includes those that the histogram omits because the revision that replaced
+	// them is unknown.
 	total int64
-	// maxRev is the greatest revision that has been added to the histogram.
+	// maxRev is the greatest revision that sizes.add has counted in a bucket.
 	maxRev int64
 	shift  int
 }

@@ -24,8 +24,8 @@ type keeper struct {
 	group   mvcc.GroupID
 	store   *mvcc.Store
 
-	// from and to bound the current round of the scrub, which deletes the versions that were replaced at a revision in
-	// (from, to].
+	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
+	// replaced at a revision in (from, to].
 	from, to int64
 	// covered lists the intervals of revisions for which earlier scrubs have already copied the replaced versions to
 	// the history.
@@ -35,11 +35,11 @@ type keeper struct {
 	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
 	// before this revision may have been deleted without being copied to the history.
 	lastMissing int64
-	// slot is the time period (see [slotSpan]) of the current batch.
+	// slot is the ten-minute period of the history in which the current batch of versions is stored (see [slotSpan]).
 	slot slot
-	// minNextSlot is the earliest time [slot] in which the next batch of versions may be stored.
+	// minNextSlot is a lower bound for k.slot, the ten-minute period under which the next batch of versions is stored.
 	minNextSlot slot
-	// nowSlot is the slot that was current when BeginRound was called.
+	// nowSlot is the ten-minute [slot] during which BeginRound was called.
 	nowSlot slot
 	run     runWriter
 	piece   int
@@ -48,7 +48,7 @@ type keeper struct {
 // BeginRound implements mvcc.Keeper.
 func (k *keeper) BeginRound(from, to int64) {
 	st := k.history
-	if k.run.history != nil { // The previous round was too large, and is being retried.
+	if k.run.history != nil { // The scrub abandoned its previous round as too large. Discard that round's output.
 		_ = k.run.close()
 		st.drop(&k.run.run)
 	}
@@ -85,8 +85,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 		}
 		if len(all) == 0 {
 			// The group has had no write since the cluster began to record revision times, as can happen after a
-			// restore. The versions' times are unknown, so store them in the current slot. They may belong in an
-			// earlier slot, but ReadSince still finds them, because it reads all slots from the requested time onward.
+			// restore. The versions' times are unknown, so store them in the current ten-minute [slot]. They may belong
+			// in an earlier slot, but ReadSince still finds them, because it reads all slots from the requested time
+			// onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -111,7 +112,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// After a crash, Scrub may pass in versions that the history already has. Skip them.
+	// After a crash, the mvcc store may offer versions that the history has already saved (k.covered). Skip them.
 	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 
@@ -137,8 +138,8 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		// Pass copies of the keeper's fields to st.add. If the database fails, st.do can return while st.add is still
-		// running.
+		// Copy the keeper's fields for the closure below. If the database fails, st.do can return while the closure is
+		// still running.
 		g, r := k.group, k.run.run
 		k.err = st.do(func() error { return st.add(g, i, &r) })
 	}
@@ -147,7 +148,8 @@ func (k *keeper) EndRound(to int64) {
 	}
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// The cluster has, or recently had, a member that runs an older release, so no times were recorded.
+		// The cluster has, or recently had, a member that runs an older release, so no revision timestamps were
+		// recorded.
 		st.cfg.Logger.Info("not saving compacted key versions to the history: the cluster does not record revision timestamps yet",
 			"group", k.group, "up_to_revision", to)
 	} else {

@@ -42,7 +42,7 @@ type classes struct {
 	prefix route.Prefix
 	all    []class
 	byName map[string]int
-	// pieces partitions the key space, in key order.
+	// pieces divides the key space into sorted ranges. All keys in a range have the same limits.
 	pieces []piece
 }
 
@@ -70,7 +70,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// If Other has no limits of its own, the lookup yields 0, the default class.
+	// Keys outside any Kubernetes resource count as [Other]. If Other has no limits of its own, the lookup yields 0:
+	// the index of the default limits.
 	other := c.byName[Other]
 	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
@@ -80,8 +81,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// If one class begins at the key where another ends, two pieces have the same start. Keep the piece that
-	// begins a class, and drop the piece that only marks the end of the other class.
+	// If one resource's key range begins where another's ends, two elements of c.pieces have the same start. Keep the
+	// one that begins a range, and drop the one that only marks an end.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++
@@ -142,7 +143,8 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 	return string(span.Key) < prefixEnd(start) && (span.End == nil || string(span.End) > start)
 }
 
-// inSpan returns the index in c.all of each [class] that covers part of the span.
+// inSpan returns the index in c.all of each [class] that overlaps span. A class is a set of keys with the same history
+// limits.
 func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
 	for i := c.pieceOf(span.Key); i < len(c.pieces); i++ {

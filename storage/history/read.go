@@ -13,11 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Latest is a time after all real times.
+// Latest is a time in the far future. As an upper bound, it means no limit.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
 // NotKept returns the names of the resources in span for which the history is turned off. It omits
-// [route.EphemeralResources]. The name "*" stands for all resources that use the default history limits.
+// [route.EphemeralResources]. The name "*" stands for all resources that have no history limits of their own.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
@@ -54,8 +54,8 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(st.forgotten[c.name], c.Limits)
 	}
-	// A resource may have had its own limits in an earlier configuration. Versions that were trimmed under those limits
-	// are still missing.
+	// An earlier configuration may have given a resource its own retention or size limit. The versions that were
+	// deleted under that limit are still missing.
 	for name, t := range st.forgotten {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)

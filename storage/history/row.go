@@ -51,7 +51,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 
 var errBadRow = errors.New("history: a stored version of a key is damaged")
 
-// splitRow decodes a 'v' row. The version shares the row's memory.
+// splitRow decodes a row of tableVersions into a time slot and a version of a key. The version shares the row's memory.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {
 	prefix, main, sub, err := engine.SplitVersion(key)
 	if err != nil || len(prefix) <= slotPrefixLen || prefix[0] != tableVersions || main <= 0 {

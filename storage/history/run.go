@@ -14,7 +14,7 @@ import (
 // run is a set of sstables that are ingested together.
 type run struct {
 	paths []string
-	slots []slot // the slots of the versions, in order
+	slots []slot // the ten-minute periods under which the sstables store versions, in order
 	usage map[usageKey]*Usage
 }
 
@@ -95,15 +95,15 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop removes the table files of a run that will not be ingested.
+// drop removes the sstables of r. Call it if they will not be ingested.
 func (st *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 
-// add ingests the tables of r into the database. It then records that the history covers the given interval of group
-// g's revisions.
+// add ingests r's sstables into the history database. It then records that the history covers the given interval of
+// group g's revisions.
 func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()
 	defer st.writeMu.Unlock()

@@ -60,7 +60,7 @@ const (
 	leastSpace = 512 << 20
 )
 
-// Store is an open history.
+// Store is the history's database. It holds the versions of keys that compactions have freed.
 type Store struct {
 	cfg     Config
 	classes *classes
@@ -84,7 +84,7 @@ type Store struct {
 	// forgotten records how far each [class] of keys has been trimmed, by class name. Versions from before the recorded
 	// time may be missing (see trim.go). The map includes classes that no longer exist.
 	forgotten map[string]time.Time
-	// present lists the slots that may have versions, in order. It is copied on write.
+	// present lists the ten-minute periods (see [slot]) that may hold versions, oldest first. It is copied on write.
 	present []slot
 
 	// Versions and Bytes count the versions and bytes added since Open.
@@ -140,7 +140,7 @@ func (st *Store) load() (err error) {
 
 func open(cfg Config) (*Store, error) {
 	st := newStore(cfg)
-	// An earlier process may have left unfinished tables.
+	// An earlier process may have left sstables that it never ingested.
 	if err := cfg.FS.RemoveAll(st.incoming()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
@@ -172,7 +172,7 @@ func (st *Store) incoming() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "inco
 // Err returns the failure of the database, or nil.
 func (st *Store) Err() error { return st.fuse.Err() }
 
-// do calls fn, which uses the database. NB: fn may still run after do has returned an error.
+// do calls fn, which uses the database. NB: if the database fails, do returns at once, and fn may still be running.
 func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
 // trimInterval is how often Run looks for expired versions to delete.
@@ -204,7 +204,8 @@ func (st *Store) Run(ctx context.Context) {
 // are unknown until the member has replayed its log.
 var errBehind = errors.New("history: the member has not yet applied all revisions that the history contains")
 
-// behindRetryDelay is the delay before the next attempt after errBehind.
+// behindRetryDelay is how long to wait before retrying Trim if the member must first replay more of its log
+// ([errBehind]).
 const behindRetryDelay = 100 * time.Millisecond
 
 // tryTrim calls Trim. It returns false if the member must first replay more of its log ([errBehind]). The caller must

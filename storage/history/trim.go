@@ -23,7 +23,8 @@ import (
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
 const retentionMargin = time.Minute
 
-// readForgotten reads the 'd' rows.
+// readForgotten loads st.forgotten from the 'd' rows. Each row holds the time before which a [class] of keys may lack
+// versions.
 func (st *Store) readForgotten() error {
 	return each(st.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
@@ -46,15 +47,16 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits updates each class's 'd' row to match the configured limits, which may have changed since the
-// history was last opened. A 'd' row holds the time before which the class may lack versions.
+// changeLimits applies the configured retention limits, which may have changed since the history was last opened. For
+// each [class] of keys, it updates the stored time before which versions may be missing (the 'd' row).
 func (st *Store) changeLimits() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			t = st.forgotten[""] // A new class: its keys were in the default class ("") until now.
+			// These keys have just got limits of their own. Until now they were in the default class ("").
+			t = st.forgotten[""]
 		}
 		if !does {
 			t = Latest
@@ -112,10 +114,10 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes old versions, one whole time [slot] at a time. If only part of a slot needs to go, trim stops and
-// returns a [cut] that describes this part. The caller must then delete the part.
+// trim deletes old versions, one whole time [slot] at a time. If only part of a slot must be deleted, trim stops and
+// returns that part as a [cut]. The caller must then delete it.
 //
-// If skipCut is set, trim deletes the first such slot whole instead of returning a cut, and continues.
+// If skipCut is set, trim returns no cut for the first such slot. It deletes the whole slot, and continues.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
@@ -125,7 +127,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	// firstKept[i] is the first slot to keep for class i.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep no slot.
+		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep nothing: start after the newest time slot.
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
@@ -147,7 +149,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// refreshSlots refreshes st.present from the database.
+// refreshSlots rereads which time slots have versions in the database, and caches the list in st.present.
 func (st *Store) refreshSlots() error {
 	slots, err := st.slots()
 	if err != nil {
@@ -159,7 +161,7 @@ func (st *Store) refreshSlots() error {
 	return nil
 }
 
-// slots returns the slots that have versions, in order.
+// slots returns the time slots that contain at least one version, oldest first.
 func (st *Store) slots() (all []slot, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
@@ -175,9 +177,9 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten applies the size limit maxBytes to one [class] of keys. It advances firstKept[class], the oldest time [slot]
-// to keep, until the remaining versions fit. If the oldest kept slot must be deleted in part, shorten returns a [cut]
-// for that part.
+// shorten applies the size limit maxBytes to one [class] of keys. Versions are stored in slots of ten minutes each.
+// shorten advances firstKept[class], the oldest slot to keep, until the remaining versions fit. If only a part of that
+// slot fits, shorten may return a [cut], which describes the part to delete.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -205,7 +207,7 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 	return nil, nil
 }
 
-// pieceBounds returns the range of engine keys for one [piece] (a range of user keys) in time slot s.
+// pieceBounds returns the range of Pebble keys under which time slot s stores one [piece], a range of user keys.
 func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(st.classes.pieces[piece].start))
 	if piece+1 < len(st.classes.pieces) {
@@ -222,7 +224,7 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Adjacent key ranges (see [piece]) may all have expired in this slot. Delete them together, as one span.
+		// The versions of several adjacent key ranges may have expired in this time slot. Delete such ranges together.
 		for from := 0; from < len(st.classes.pieces); from++ {
 			to := from
 			for to < len(st.classes.pieces) && s < firstKept[st.classes.pieces[to].class] {
@@ -242,8 +244,9 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes the versions in the key range [lower, upper) of time slot s. It first records that the history may be
-// incomplete for that slot. It does nothing if the range is empty.
+// excise deletes the versions in [lower, upper), a range of rows within the time [slot] s. It first records that the
+// history may be incomplete for that slot. firstKept holds the oldest slot to keep for each [class] of keys. excise
+// does nothing if the range has no rows.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -262,8 +265,9 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing records that the history may be incomplete before the given time. It does so for each [class] of keys for
-// which match returns true. It also deletes the usage rows of these classes in time slot s, up to revision rev.
+// noteMissing records that the history may be incomplete before the given time. It does so for each [class] (keys with
+// the same limits) that match accepts. It also deletes the [Usage] statistics of these classes for the period s, up to
+// revision rev.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -272,7 +276,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// A resource that no longer has its own limits is not in byName. The lookup then yields 0, the default class.
+		// If a resource no longer has its own limits, the lookup yields 0: the [class] of keys with the default limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -298,8 +302,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the [Usage] rows of time slot s up to revision rev. It deletes a resource's rows only if match
-// returns true for the resource's [class].
+// forgetUsage deletes the size statistics ([Usage] rows) of period s, up to revision rev. It deletes a resource's rows
+// only if match returns true for the resource's retention [class].
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -328,9 +332,10 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 }
 
 // trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes the versions
-// of all keys, one time [slot] at a time, oldest first.
+// of all keys, oldest first, one [slot] (a ten-minute period) at a time.
 //
-// If only part of a slot needs to go, trimAll stops and returns that part as a [cut]. See [Store.trim] for skipCut.
+// If only part of a slot needs to go, trimAll stops and returns that part as a [cut] for the caller to delete. See
+// [Store.trim] for skipCut.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {

@@ -24,7 +24,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a database row that stores a [Usage]. Each ingest writes one such row per time slot and resource.
+// usageKey identifies a database row that counts the versions and bytes of one resource in one ten-minute [slot]. Each
+// ingestion of sstables writes one such row per slot and resource.
 type usageKey struct {
 	slot     slot
 	resource string

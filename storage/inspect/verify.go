@@ -155,8 +155,8 @@ func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	return reportUnknownRows(d.state, "the state database has", known, report)
 }
 
-// reportUnknownRows reports each unknown group that has rows in db. It reads only the first row of each group,
-// and then seeks to the next group.
+// reportUnknownRows reports each group that has rows in db but is not in known. It reads only the first row of each
+// group. has is the start of each message, such as "the logs have".
 func reportUnknownRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {

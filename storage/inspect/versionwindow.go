@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// versionWindow collects the oldest versions after a revision, in bounded memory.
+// versionWindow collects the key versions that follow a given revision. It keeps the oldest ones that fit in its memory
+// limit.
 type versionWindow struct {
 	after mvcc.Revision
 	// limit bounds the total size of the values in the window. A window with only one version may exceed it.
@@ -22,7 +23,8 @@ type versionWindow struct {
 	end   mvcc.Revision
 }
 
-// add copies v if it belongs to the window.
+// add stores a copy of v if its revision is within the window's range. If the window then exceeds its size limit, add
+// drops the newest versions.
 func (w *versionWindow) add(v *mvcc.Version) error {
 	if v.Rev.Compare(w.after) <= 0 || w.isCut && v.Rev.Compare(w.end) >= 0 {
 		return nil

@@ -5,7 +5,7 @@ import "slices"
 // PendingCompactions is a queue of compactions that are decided but not yet in effect. A compaction waits until this
 // member has applied everything up to its revision. PendingCompactions is not safe for concurrent use.
 type PendingCompactions struct {
-	// Decided is the greatest revision that was passed to Add.
+	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64
 	// revisions holds the revisions of all pending compactions, in ascending order. If only the newest were kept, a
 	// lagging member might never compact: each new compaction would replace the revision before the member reached it.

@@ -163,7 +163,7 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 // KnownCount returns the number of keys in span at rev, if an earlier page of a list has counted them.
 func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
-		// Report a miss, so that the caller counts again and gets mvcc.ErrCompacted.
+		// Report the count as unknown, so that the caller counts the keys itself and gets mvcc.ErrCompacted.
 		return 0, false
 	}
 	return s.counts.Known(span, rev)

@@ -34,7 +34,8 @@ const (
 	// defaultMaxExpiriesPerSecond matches etcd, which can revoke 1000 leases per second. After a leader change, etcd
 	// spreads the expiries out to 750 per second, to leave room for leases that expire normally.
 	defaultMaxExpiriesPerSecond = 750
-	// maxCheckpointsPerSecond bounds the rate of the checkpoints that Promote schedules.
+	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
+	// change.
 	maxCheckpointsPerSecond = 1000
 	// Checkpoint times are rounded up to checkpointGrain, so that leases of nearly the same age
 	// share a log entry.
@@ -97,7 +98,7 @@ type Lessor struct {
 	// waiting holds, by lease ID, the channels on which Renew calls block. A channel is closed when the lease's
 	// revocation or checkpoint completes.
 	waiting map[int64]chan struct{}
-	// armed is the time at which Wait is due to wake up.
+	// armed is the time at which the timer in [Lessor.Wait] fires, as an offset from Lessor.base.
 	armed time.Duration
 }
 
@@ -112,16 +113,19 @@ type lease struct {
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
-	// revoking is set once Expired has returned the lease.
+	// revoking is set once [Lessor.Expired] has handed the lease to its caller for revocation.
 	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
-	// checkpointing is set by DueCheckpoints and cleared by CheckpointDone.
+	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
+	// CheckpointDone.
 	checkpointing bool
-	// unsettled is set if a checkpoint has failed but may still be applied.
+	// unsettled is set if writing a checkpoint of the lease's remaining time returned an error. Raft may still commit
+	// that checkpoint.
 	unsettled bool
 }
 
-// effectiveTTL returns the time to live, in seconds, that a new primary must give the lease.
+// effectiveTTL returns the seconds that the lease has left when a new sequencer takes over. This is the time left at
+// the last checkpoint, or the full TTL if there is no checkpoint.
 func (l *lease) effectiveTTL() int64 {
 	if l.remaining > 0 {
 		return l.remaining
@@ -218,8 +222,8 @@ func (le *Lessor) Promote(extension time.Duration) {
 	le.promoteLocked(extension)
 }
 
-// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary extends the
-// leases as Promote does.
+// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary (the core group's
+// leader) restarts the countdown of every lease, as [Lessor.Promote] does.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -370,7 +374,8 @@ func (le *Lessor) stopLocked() {
 	le.wakeAllRenewalsLocked()
 }
 
-// dropLocked removes l from the queues and the other bookkeeping. It leaves l in le.leases.
+// dropLocked removes l from the expiry and checkpoint queues, clears l.revoking, and wakes the renewals that wait for
+// l. It leaves l in le.leases.
 func (le *Lessor) dropLocked(l *lease) {
 	for q := range le.queues {
 		le.queues[q].remove(l)
@@ -388,7 +393,7 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.kickLocked()
 }
 
-// waitingLocked returns the channel on which renewals of a lease wait.
+// waitingLocked returns the channel on which Renew calls wait for the lease's revocation or checkpoint to complete.
 func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {

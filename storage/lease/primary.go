@@ -49,9 +49,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// Wait for the checkpoint in flight, which holds the lease's remaining time from before this renewal. The
-		// caller of Renew will clear the stored time. If the old checkpoint were applied after that, it would store the
-		// outdated time again.
+		// A checkpoint in flight is about to store the lease's remaining time from before this renewal. Wait for it.
+		// Otherwise it could be applied after Renew's caller has cleared the stored time, and bring the outdated time
+		// back.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -161,8 +161,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint, because it would not reduce the TTL that a new primary gives the lease. This
-			// happens after a renewal, for example.
+			// Postpone the checkpoint of the lease's remaining TTL. It would not reduce the TTL that the lease gets
+			// after a leader change. This happens after a renewal, for example.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

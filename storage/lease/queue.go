@@ -2,7 +2,7 @@ package lease
 
 import "time"
 
-// The queues of leases.
+// The priority queues of leases. These constants are the values of queue.by, and index lease.due.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint

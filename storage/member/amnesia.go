@@ -23,14 +23,15 @@ type amnesiaGuard struct {
 	backend *backend
 	network *network
 
-	// unconfirmed is set until enough peers confirm that this member is new. Raft messages are dropped while it is set.
+	// unconfirmed is set until enough peers confirm that this member is new, and so has not lost any data. Raft
+	// messages are dropped while it is set.
 	unconfirmed atomic.Bool
-	// warnedOf holds the IDs of the peers whose assignment of keys to groups differs from this member's. It ensures
-	// that the warning about such a peer is logged only once.
+	// warnedOf holds the IDs of the peers that assign keys to groups differently from this member. Each such peer
+	// causes only one warning.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
-	// confirmedBy holds the peers that have confirmed that this member is new.
+	// confirmedBy holds the IDs of the peers that have confirmed that this member has never served clients.
 	confirmedBy map[uint64]bool
 }
 
@@ -40,8 +41,8 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm turns the guard on if [amnesiaGuard.looksNew] is true. This member then drops raft messages until enough peers
-// confirm that it has never served clients.
+// arm turns the guard on if this member may have lost its data (see [amnesiaGuard.looksNew]). The member then drops
+// raft messages until enough peers confirm that it has never served clients.
 //
 // REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
@@ -80,9 +81,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. It is not
-		// clear which one, because the peer knows of no member that has served clients. Keep asking until one of the
-		// two is part of a running cluster.
+		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. Either could
+		// be wrong: as far as the peer knows, no member has served clients yet. Keep asking until one of the two is
+		// part of a running cluster.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
 				"peer", FormatID(other), "error", mismatch)
@@ -91,17 +92,17 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that this member is new, but the peer may have lost its data too. A peer that knows of a member
-		// that has served clients must still have its data, so its answer is enough. Otherwise wait until this member
-		// and the confirming peers form a quorum.
+		// The peer says that this member is new, but the peer may have lost its data too. If the peer knows that any
+		// member has served clients, the peer still has its own data, so its answer is enough. Otherwise wait until
+		// this member and the confirming peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
 		}
 		return errors.New("this member's raft log is empty, so it may have lost its data; too few peers have confirmed that it is a new member")
 	case g.unconfirmed.Load():
-		// The peer knows that this member has served clients, so this member has lost its data. g.unconfirmed is
-		// checked again above, because other peers may have confirmed this member as new during the call.
+		// The peer knows that this member has served clients, so this member has lost its data. This case reloads
+		// g.unconfirmed, because other peers may have confirmed that the member is new while this peer was being asked.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

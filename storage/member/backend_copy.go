@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// smallShare sets the threshold for withCopy. A state smaller than 1/smallShare of the block cache is not copied,
-	// because the copy would take longer than the scan.
+	// smallShare defines a small state: one below 1/smallShare of the block cache's size. withCopy does not copy a
+	// small state, because copying it would take longer than scanning it.
 	smallShare = 16
 )
 
@@ -81,7 +81,7 @@ func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err
 	}
-	// If the member has failed, the flush may be incomplete.
+	// flushState skips the flush without an error if the member was removed, so check for that here.
 	if err := be.err(); err != nil {
 		return "", err
 	}

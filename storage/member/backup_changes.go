@@ -16,27 +16,29 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that the revision at which a backup ends (its [backup.Mark]) is not part of this cluster's history.
-// It is also returned if that revision is too old to be checked.
+// ErrDiverged means that a backup's last revision (its [backup.Mark]) is not in this cluster's sequence of revisions.
+// This can happen after the cluster is restored. It is also returned if that revision is too old to be checked.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
-// lineage identifies a cluster's history. Its JSON is stored in backup.Mark.Lineage, and is part of the file format.
+// lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
+// backup.Mark.Lineage, and is part of the file format.
 type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is a revision and its timestamp in Unix milliseconds. It is the newest timestamped revision at or below
-	// backup.Mark.Revision.
+	// Moment holds a revision and its timestamp in Unix milliseconds. The revision is the newest one at or below
+	// backup.Mark.Revision that has a timestamp.
 	//
-	// Moment distinguishes two histories that have the same Cluster and Origin, even after a compaction. Such histories
-	// arise when two clusters are restored from the same backup, or when a cluster is rolled back.
+	// Moment distinguishes two diverged sequences of revisions with the same Cluster and Origin, even after a
+	// compaction. Sequences diverge when two clusters are restored from the same backup, or when a cluster is rolled
+	// back.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if more than
 	// half of them have been removed since, because that suggests a restart with --force-new-cluster. After such a
 	// restart, any raft group may lack changes from before the mark.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
-	// changes. It does not identify the cluster's history, so checkMark ignores it.
+	// changes. It is only a cursor, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -87,8 +89,8 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark checks that the given [backup.Mark] belongs to this cluster's history, and that its revision is at most
-// head. Otherwise it returns ErrDiverged.
+// checkMark returns ErrDiverged unless the given [backup.Mark] identifies a revision that this cluster has created.
+// That revision must not be greater than head.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
@@ -193,8 +195,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// The next change set will read lease changes from the position recorded in head.To. backupState may already return
-	// some changes past that position. They then appear in both change sets, which is harmless.
+	// head.To records a position in the journal of lease changes, and the next change set will start there. backupState
+	// may already return later lease changes. They then appear in both change sets, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

@@ -17,9 +17,10 @@ const maxJournaledLeases = 1 << 17
 // call to [leaseJournal.cursor].
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// id is random, so a journal never accepts another journal's cursor. It is "" until cursor is called.
+	// id identifies the journal. It is random, so a journal never accepts a [leaseCursor] from another journal. It is
+	// "" until the first call to [leaseJournal.cursor].
 	id string
-	// first is the position of changes[0].
+	// first is the position of changes[0] in the journal: the number of older changes that have been dropped.
 	first   int
 	changes []mvcc.Lease
 }

@@ -132,8 +132,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// This member has the peer URL of a member that has served in the running cluster. Assume that the new
-			// cluster is meant to replace that cluster.
+			// This member has the peer URL of a member that has served in the running cluster. Assume that the operator
+			// wants to replace that cluster with a new one.
 			return nil
 		}
 		for _, u := range m.PeerURLs {

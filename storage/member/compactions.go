@@ -19,9 +19,10 @@ type compactions struct {
 	*env
 	backend *backend
 
-	// decided is a copy of pending.Decided that can be read without mu.
+	// decided is the revision of the newest compaction that the core group has applied. It is a copy of pending.Decided
+	// that can be read without mu.
 	decided atomic.Int64
-	// next is a copy of pending.First() that can be read without mu.
+	// next is the revision of the oldest pending compaction, or 0. It is a copy that can be read without mu.
 	next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
@@ -56,10 +57,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Call SetCompacted even if a restored snapshot has already made backend.space refuse reads below rev. No other
-		// call tells the stores about the compaction.
+		// Only SetCompacted tells the groups' stores about the compaction. So call it even if a restored snapshot has
+		// already made reads below rev fail.
 		//
-		// Holding c.mu ensures that lastEffective sees the compaction either in all stores or in none.
+		// c.mu is held, so c.lastEffective sees the compaction either in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -32,7 +32,7 @@ type Comparison struct {
 	// Different is the sorted list of members whose keys differ from the majority's. If no majority agrees, it lists
 	// all compared members.
 	Different []uint64
-	// Compared lists the members whose checksums were comparable, including this member.
+	// Compared lists the members whose checksums were compared, including this member.
 	Compared []uint64
 	// Missing lists the members that are not in Compared, such as those that did not answer in time.
 	Missing []uint64

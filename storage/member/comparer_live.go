@@ -30,12 +30,11 @@ type recheck struct {
 	otherCompaction []uint64
 	// compactedPast lists the members that have compacted past the compared revision.
 	compactedPast []uint64
-	// limit is how long compareLive waits for the checksums of these members' live keys.
+	// limit is how long compareLive waits for the members listed above to send checksums of their live keys.
 	limit time.Duration
 }
 
-// note records why an answer could not be compared. If the reason is a compaction, it adds the answering member to
-// r.otherCompaction or r.compactedPast. It ignores other failures.
+// note records a member whose checksum could not be compared because of a compaction. It ignores other failures.
 func (r *recheck) note(a hashAnswer) {
 	switch {
 	case a.err == nil:
@@ -45,14 +44,14 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the live keys of the members in ids, and adds the outcome to c. If c already shows that
-// a member differs from the majority, compareLive does nothing. The wait for answers times out after limit.
+// compareLive compares the members in ids by a hash of the keys that exist at c.Revision. It adds the outcome to c. It
+// does nothing if c already shows that a member differs from the majority. The wait for answers times out after limit.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 && !c.IsTie() || len(ids) == 0 {
 		return c, nil
 	}
 	agreeing := c.Compared
-	if c.IsTie() { // To break the tie, also compare the tied members' live keys.
+	if c.IsTie() { // No checksum has a majority, so compare the members in c.Compared again, by their live keys only.
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
@@ -80,8 +79,8 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The result is still a tie, because a member did not answer, or because comparing the live keys did not
-		// outvote any of the tied members.
+		// The tie between the members' checksums remains. Either a member did not answer, or every tied member agrees
+		// with the majority on the checksum of the live keys.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

@@ -95,15 +95,16 @@ type Config struct {
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through, if set, wraps the reader that serves clients' reads. The wrapper must not change the results.
+	// Through, if set, wraps the reader that serves clients' reads, for example to add a cache. The wrapper must not
+	// change the results.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted receives the key and revision that another member has passed to [Member.RequestProgress]. It must
-	// not block or retain the key. May be nil.
+	// ProgressWanted is called when another member asks for progress notifications to the watches of a resource. It
+	// gets the arguments of that member's [Member.RequestProgress]. It must not block or retain the key. May be nil.
 	ProgressWanted func(key []byte, revision int64)
-	// Report returns the answer to another member's AskReport. May be nil.
+	// Report returns this member's encoded health report when another member calls [Member.AskReport]. May be nil.
 	Report func(context.Context) []byte
 	// Fatal is called once, after a failure that stops the member. From then on every request fails with
 	// group.ErrStopped, and the member should be closed. May be nil.

@@ -98,7 +98,7 @@ type DataDir struct {
 	dir    string
 	lock   io.Closer
 	logger *slog.Logger
-	// newest is the newest readable format level.
+	// newest is the highest version of the data formats that this process can read.
 	newest group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
@@ -275,8 +275,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// The directory for the log files is empty. It may be just a mount point, with the logs still in their old
-	// directory, LogDir. So report the logs as moved only if LogDir is empty too.
+	// The new location, dir, exists but is empty. It may be just a mount point, with the raft logs still in the old
+	// location, LogDir. So report the logs as moved only if LogDir is empty too.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -518,7 +518,8 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logs, others = others, logs
 	}
-	// An earlier start may have left an empty log directory of the other format.
+	// The raft log's directory has a different name in each log format. An earlier start may have left an empty
+	// directory under the unused name.
 	if err := d.checkRemoved(others, d.fs.Remove(d.path(others))); err != nil {
 		return err
 	}
@@ -527,7 +528,7 @@ func (d *DataDir) create(v *versionFile) error {
 			return err
 		}
 	}
-	// The directories must be durable before VERSION is.
+	// Make the new subdirectories durable before writing the VERSION file.
 	if err := engine.SyncDir(d.fs, d.dir); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func (e *env) hold() bool {
 	return true
 }
 
-// release undoes a successful call of hold.
+// release lets the databases close again. Call it once after each successful call of [env.hold].
 func (e *env) release() { e.workers.Done() }
 
 // withDatabases calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.
@@ -160,7 +160,7 @@ func (e *env) sleep(ctx context.Context, d time.Duration) { _ = e.await(ctx, nil
 // now returns this member's time, which does not jump when the wall clock is set.
 func (e *env) now() time.Time { return e.began.Add(e.cfg.Clock.Since(e.began)) }
 
-// trace returns the request's trace, or nil if it is not traced.
+// trace returns the request trace that ctx carries, or nil if the request is not traced.
 func (e *env) trace(ctx context.Context) *tracing.Request {
 	if !e.cfg.Traced {
 		return nil

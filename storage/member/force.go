@@ -41,8 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Another group has received a multi-group change whose decision is missing from core's log. Refuse before any log
-	// is changed, so that the member can still rejoin its old cluster.
+	// Refuse --force-new-cluster if a group has its part of a multi-group change, but core's log lacks the entry that
+	// decides that change. Refuse before any log is modified, so that the member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -86,10 +86,12 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 // logs, which differ from this member's.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		return true // Until this member has become the sequencer, its member list may still include the old members.
+		// Suspect every peer until this member has become the sequencer: its member list may still include the old
+		// members.
+		return true
 	}
-	// An unknown ID may belong to a member that the old cluster added while this member was down. ID 0 stands for an
-	// anonymous caller.
+	// An ID of neither a current nor a removed member is suspect: the old cluster may have added that member while this
+	// one was down. ID 0 stands for an anonymous caller, which is allowed.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

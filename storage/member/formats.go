@@ -90,7 +90,8 @@ func (fm *formats) stored() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bind records level in the data directory, so that binaries that cannot read this level refuse the directory.
+// bind records the format level in the data directory. Releases that do not support this level then refuse to open the
+// directory.
 func (fm *formats) bind(level group.Formats) error {
 	fm.bindMu.Lock()
 	defer fm.bindMu.Unlock()
@@ -116,7 +117,7 @@ func (fm *formats) raise(ctx context.Context) {
 	}
 }
 
-// maybeRaise raises the format level if all members can read a newer format.
+// maybeRaise raises the cluster's data format level to the newest one that all members can read.
 func (fm *formats) maybeRaise(ctx context.Context) error {
 	level := fm.cfg.Formats
 	for _, i := range fm.membership.list() {
@@ -174,7 +175,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles the request that ask sends.
+// serve handles methodFormats. It records the requested format level in the data directory, and returns the newest
+// level that this member can read.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
@@ -199,7 +201,7 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 	return nil
 }
 
-// limits implements evaluate.Config.Limits.
+// limits implements evaluate.Config.Limits. It returns how much one request may change at the cluster's format level.
 func (fm *formats) limits() evaluate.Limits {
 	l := group.Limits(fm.level())
 	if l.Listed > 0 && fm.cfg.MaxListed > 0 {

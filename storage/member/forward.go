@@ -136,9 +136,9 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	if len(done) > 0 {
 		wp.backend.line.ObserveRevision(newest)
 		wp.pending.add(done)
-		wp.releaseAnswers() // Complete the writes that this member has already applied.
+		wp.releaseAnswers() // Answer the forwarded writes whose revisions this member has already applied.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // The shutdown may have called failAnswers before these answers were added.
+			wp.failAnswers() // The shutdown may have called failAnswers before these writes were added to wp.pending.
 		}
 	}
 }
@@ -177,7 +177,7 @@ func (pa *pendingAnswers) abandon(f *forwarded) {
 	pa.mu.Lock()
 	defer pa.mu.Unlock()
 	f.abandoned = true
-	// Removing writes takes a pass over the whole list, so wait until about half of them are abandoned.
+	// Removing abandoned writes scans all of pa.list, so wait until they make up about half of it.
 	if pa.abandoned++; pa.abandoned > len(pa.list)/2 {
 		pa.list, pa.abandoned = slices.DeleteFunc(pa.list, isAbandoned), 0
 	}
@@ -227,8 +227,8 @@ func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b.Submit()
 }
 
-// addIncoming adds a forwarded call to the batch, and reports whether it did. It adds only short writes to a single
-// group.
+// addIncoming adds a forwarded call to the batch, and reports whether it did. It adds only small writes that touch a
+// single group and delete no range.
 func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	wp := b.writes
 	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
@@ -277,7 +277,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 			continue
 		}
 		if p.Context().Err() != nil {
-			p.GiveUp() // Count the write as abandoned.
+			p.GiveUp() // The caller has stopped waiting. Count that in the group's metrics.
 		}
 		switch {
 		case err != nil:

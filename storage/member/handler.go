@@ -41,8 +41,9 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// To become ready, this member must reach the revision in the first [revline.Promise] from core's leader. Ignore
-	// other senders here, because a former sequencer may deliver a stale promise when it reconnects.
+	// The sequencer announces its closed revision in each [revline.Promise]. To become ready, this member must reach
+	// the first such revision from the core group's leader. Ignore other senders here, because a former sequencer may
+	// deliver a stale promise when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}

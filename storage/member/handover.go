@@ -54,7 +54,8 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 		case errors.Is(err, ErrUnhealthy):
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
-		case err != nil && !errors.Is(err, group.ErrTimeout): // ErrTimeout is harmless: a third member now leads.
+		case err != nil && !errors.Is(err, group.ErrTimeout):
+			// ErrTimeout is harmless here: a member other than the chosen successor has become the leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -91,7 +92,7 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	// Let the writes in flight finish first. The transfer ends this sequencer's epoch, which would leave their outcome
 	// unknown.
 	if resume, err := ho.seq.local.Pause(pauseCtx); err == nil {
-		defer resume() // If the epoch has ended, resume does nothing.
+		defer resume() // Unpause the sequencer, unless its epoch has ended by then.
 	}
 	if pauseCtx.Err() != nil {
 		return ho.cause(pauseCtx)
@@ -188,7 +189,8 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	candidates := ho.candidates(ctx)
-	ready := make(chan uint64, len(candidates)) // A candidate that is not ready sends 0.
+	// Receives each candidate's ID, or 0 if it is not ready to be the sequencer.
+	ready := make(chan uint64, len(candidates))
 	for pending := 0; len(candidates)+pending > 0; {
 		// A candidate may hang and never answer. Wait at most one tick for it before also asking the next candidate.
 		var askNext <-chan time.Time
@@ -226,7 +228,9 @@ func (ho *handover) successorWithTimeout() uint64 {
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		return nil // Return early, because the call below waits for core's loop, which may be blocked on I/O.
+		// There is no other voter. Skip core.progress, which waits for core's raft loop: that loop may be blocked on
+		// I/O.
+		return nil
 	}
 	all, err := ho.backend.core.progress(ctx)
 	if err != nil {

@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like [Member.HashKV], but always hashes the versions that exist now, even if the last compaction was at
-// rev. So its result does not change when the member restarts.
+// hashNow is like [Member.HashKV], but always hashes the versions that exist now. It never returns the checksum that
+// was remembered from before a compaction at rev. So its result does not change when the member restarts.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -55,14 +55,14 @@ func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compact
 	return hash, compacted, err
 }
 
-// rememberedHash is like hashCopy, except when rev is the revision of the last compaction. In that case it
-// returns the checksum as it was before that compaction.
+// rememberedHash returns the HashKV checksum at rev, as hashCopy does. But if rev is the revision of the last
+// compaction, it returns the checksum from before that compaction.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// Wait for the scrubber to delete the compacted versions. If it succeeds, it leaves their checksum data in
-			// scrubber.tail.
+			// Wait until the compacted versions are deleted. If the deletion succeeds, scrubber.tail holds the data
+			// needed to compute the checksum from before the compaction.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -79,7 +79,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 			return hash, compacted, err
 		}
 		// The store was compacted at rev during this attempt, but the caller wants the checksum from before that
-		// compaction. Retry, to compute it from scrubber.tail.
+		// compaction. Retry: the next attempt uses the checksum data that the scrubber saves when it deletes the
+		// compacted versions.
 	}
 }
 

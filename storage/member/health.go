@@ -27,7 +27,7 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing have one counter for each replica.
+	// applying and committing measure how long each replica has been stalled in applying and in committing entries.
 	applying, committing []stallCounter
 	// closing measures how long the closed revision has been stalled.
 	closing stallCounter
@@ -121,7 +121,8 @@ func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.e
 // stallCounter counts the consecutive ticks during which a position, such as an applied index, is below its goal and
 // does not change.
 type stallCounter struct {
-	// lastPos is the position at the last tick. Only observe accesses it.
+	// lastPos is the monitored position, such as an applied index, at the previous tick. Only stallCounter.observe
+	// accesses it.
 	lastPos uint64
 	ticks   atomic.Int64
 }
@@ -139,7 +140,7 @@ func (hl *health) stalledFor(s *stallCounter) time.Duration {
 	return time.Duration(s.ticks.Load()) * hl.cfg.TickInterval
 }
 
-// tick updates the stall counters.
+// tick checks whether the groups and the closed revision are advancing. It updates each [stallCounter].
 func (hl *health) tick() {
 	for i, r := range hl.backend.replicas {
 		applied := r.AppliedIndex()

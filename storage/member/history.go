@@ -102,7 +102,8 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	return nil
 }
 
-// revisionAt returns the revision at a Moment, or fallback for the zero Moment.
+// revisionAt converts a [Moment], which is a revision or a time, to a revision. It returns fallback for the zero
+// Moment. head is the store's current revision.
 func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
@@ -112,7 +113,7 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	case at.Time.IsZero():
 		return fallback, nil
 	}
-	rev, known := head, head <= 1 // A new store has had no writes, so it needs no timestamps.
+	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
 		// Find the group's first revision whose timestamp is after at.Time. All groups share one sequence of revisions,
 		// so the result must be below that revision.
@@ -153,9 +154,10 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's oldest timestamp, m, is later than t. The result may lack versions before m in two cases:
-		//   - Timestamps were first recorded at m, so the read had to start at the revision just before m.
-		//   - m is older than timesHorizon, so earlier timestamps may have been deleted.
+		// m is this group's oldest revision with a timestamp, and was written after t. The result may lack versions
+		// before m in two cases:
+		//   - No earlier revision has a timestamp, so the read had to start at the revision just before m.
+		//   - m is older than the retention period of timestamps, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -172,8 +174,8 @@ func (m *Member) RevisionTime(ctx context.Context, rev int64) (t time.Time, err 
 	return t, err
 }
 
-// timeOf implements RevisionTime.
-// REQUIRES: the caller has called env.hold.
+// timeOf returns the approximate time of a revision, or the zero time if it is unknown.
+// REQUIRES: the caller keeps the databases open with [env.hold].
 func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	for _, r := range kh.backend.replicas {
 		at, ok, err := r.store.MomentOf(rev)
@@ -190,7 +192,8 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 // extent describes how far back the history reaches. A reader compares the extents before and after its read:
 // if they differ, versions may have been dropped meanwhile.
 type extent struct {
-	// sinceRev is the revision from which the member has seen all changes without a gap.
+	// sinceRev is the revision from which this member has every change, either in the MVCC store or in the history
+	// store.
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
@@ -250,10 +253,10 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span whose history is turned off. A read that starts at the given revision may miss
-// versions of these resources.
+// notKept returns the resources in span whose history is turned off. A read that starts at revision from might lack
+// their compacted versions.
 //
-// It returns nil if there is no history store, or if the read starts at or after the compacted revision.
+// It returns nil if there is no history store, or if from is at or after the compacted revision.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -292,7 +295,8 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history's age or size limit may have dropped versions that are newer than h.Since. If so, advance h.Since.
+	// h.Since is the revision from which the history is complete. Advance it if the history's age or size limit has
+	// dropped newer versions.
 	//
 	// Compare the revisions as well as the times, because the times are approximate. Many revisions share one
 	// timestamp, so h.SinceTime may be later than the time at which revision h.Since was written.

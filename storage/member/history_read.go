@@ -45,7 +45,8 @@ type VersionsRequest struct {
 
 // VersionsHead is the header that precedes a sequence of versions.
 type VersionsHead struct {
-	// Revision is the newest revision. From and To are the bounds of the request, resolved to revisions.
+	// Revision is the store's revision at the time of the read. From and To are the bounds of the request, resolved to
+	// revisions.
 	Revision, From, To int64
 	// Since is the revision from which this member's history is complete. It is 0 if no versions are missing.
 	Since int64
@@ -98,8 +99,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay the call of begin until the first page of versions (see [window]) has been read. The
-	// header can then account for any versions that the history drops during that read.
+	// For a single key, read the first page of versions (see [window]) before passing the VersionsHead to begin. The
+	// VersionsHead can then reflect any versions that the history store drops during that read.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -336,6 +337,7 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		_ = kh.backend.logMismatch(r, err) // A retry is safe: the failed call added nothing to w.
+		// Retry. That is safe: Versions returns ErrBulkDiffers before it adds any version to w.
+		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -25,10 +25,11 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
-	// w.changed and w.visible are copies of VersionsRequest.Changed and VersionsRequest.Visible.
+	// changed omits the keys that have no version after head.From. visible, if not nil, reports whether the caller may
+	// see a key. Both come from the [VersionsRequest].
 	changed bool
 	visible func(key []byte) (bool, error)
-	// limit is the approximate capacity in bytes.
+	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
 	// hi is the exclusive end of the window. It is valid only if hasHi is set, which happens once the versions
@@ -38,7 +39,7 @@ type window struct {
 	all   []PastVersion
 	bytes int
 
-	// lastKey is the key that was last passed to window.wants.
+	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
 	// sawNewer is set once window.wants has seen a version of lastKey in (From, To]. sawOlder is set once it has
 	// seen a version of lastKey at or before From.
@@ -47,9 +48,9 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in the window. If key is past the end of the window, it returns
-// [history.ErrNextSlot]. The history store reads each time slot in key order, and skips the rest of the slot when it
-// gets that error.
+// has reports whether a version belongs in this page of results. If key is past the end of the page, has returns
+// [history.ErrNextSlot]. The history groups versions into periods of time (slots), and reads each slot in key order.
+// The error makes it skip the rest of the current slot.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -61,8 +62,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether the window needs the given version. If so, the caller should read the version from its group's
-// MVCC store and pass it to w.add.
+// wants reports whether the given version is needed for w, one page of the result of [Member.Versions]. If so, the
+// caller should read the version from its group's MVCC store and pass it to w.add.
 // REQUIRES: the versions of each key are offered from newest to oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
@@ -80,7 +81,7 @@ func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.has(key, rev)
 }
 
-// shows reports whether w.all[i] should be passed to the caller of Member.Versions.
+// shows reports whether the i-th collected version belongs in the result of Member.Versions.
 func (w *window) shows(i int) bool {
 	v := &w.all[i]
 	switch {
@@ -91,14 +92,14 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key may have a newer version in the next window.
+	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key may have a newer version on the next page of results.
 }
 
-// add adds v if it is inside the window. If v's key is past the end of the window, add returns
-// history.ErrNextSlot.
+// add adds v if it belongs in this page of versions. If v's key is past the end of the page, add returns
+// history.ErrNextSlot (see window.has).
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
-// addReplaced is like add, for a version from the history.
+// addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
 func (w *window) addReplaced(v *mvcc.Version) error {
 	return w.insert(PastVersion{Version: *v, replaced: true})
 }
@@ -115,9 +116,9 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts w.all and trims it to about w.limit bytes. It drops duplicates, and versions that were replaced at or
-// before revision w.head.From. If the rest is still too large, shrink ends the window earlier (w.hi), and leaves the
-// remaining versions to the next window.
+// shrink sorts the collected versions and trims them to about w.limit bytes. It drops duplicates, and versions that
+// were replaced at or before revision w.head.From. If the rest is still too large, shrink lowers w.hi, the end of this
+// page of results. The versions from w.hi on are left to the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -133,7 +134,7 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next window. This window cannot tell yet which of them was
+				// Leave all versions of this key to the next page of the result. It is not known yet which of them was
 				// current at revision w.head.From: it may be v, or a newer version that has not been added yet.
 				w.hi.rev = mvcc.Revision{}
 			}
@@ -146,7 +147,7 @@ func (w *window) shrink() {
 	w.all = kept
 }
 
-// next moves on to the next window. It returns false if there is none.
+// next resets w to collect the next page of versions. It returns false if there are no more pages.
 func (w *window) next() bool {
 	more := w.hasHi
 	*w = window{head: w.head, changed: w.changed, visible: w.visible, limit: w.limit, lo: w.hi}

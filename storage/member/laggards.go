@@ -73,7 +73,9 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	if before := ls.all[l.to]; before != nil {
 		l.failures, l.reason = before.failures, before.reason
 		if before.state == laggardRestored && before.term == l.term {
-			l.keepAfter = min(l.keepAfter, before.keepAfter) // The replica may still catch up from the previous snapshot.
+			// The replica has restored the previous snapshot and may still catch up from it, so keep the log entries
+			// after that snapshot too.
+			l.keepAfter = min(l.keepAfter, before.keepAfter)
 		}
 	}
 	if ls.all == nil {
@@ -102,7 +104,8 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	return l.failures, news
 }
 
-// isKept reports whether l's snapshot is still being sent, and the leader still keeps the log entries that follow it.
+// isKept reports whether the leader is still sending a snapshot to the lagging replica l, and still retains the log
+// entries after that snapshot.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -163,8 +166,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// Keep tracking the replica even if it is silent. Its snapshot is still being sent, and the transfer may be
-			// delaying its raft messages.
+			// Keep log entries for the replica even if it does not respond. Its snapshot is still being sent, and the
+			// transfer may be delaying its raft messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

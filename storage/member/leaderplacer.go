@@ -219,8 +219,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, and a new campaign would abort it. Wait longer, because an election takes two
-			// consecutive disk syncs.
+			// An election is under way, and a new campaign would abort it. Wait at least two ticks, because an election
+			// takes two consecutive disk syncs.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)

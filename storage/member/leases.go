@@ -18,7 +18,9 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	pauseMu sync.Mutex // guards l.released and the pausing of expiry; lock it before the locks of records and Lessor
+	// pauseMu guards released, and serializes the pausing of lease expiry. Take it before the locks of Member.records
+	// and the Lessor.
+	pauseMu sync.Mutex
 	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
 	released bool
 
@@ -86,7 +88,8 @@ func (l *leases) updateGroups(c mvcc.LeaseChange) {
 // Joined implements evaluate.Leases.
 func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(l.Groups(id), g) }
 
-// Groups implements evaluate.Leases. The caller must not modify the result.
+// Groups returns the groups, other than core, that are allowed to attach keys to the lease. It implements
+// evaluate.Leases. The caller must not modify the result.
 func (l *leases) Groups(id int64) []mvcc.GroupID {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

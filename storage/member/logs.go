@@ -36,7 +36,7 @@ type logRows struct {
 	*engine.DB
 }
 
-// These errors explain why the raft logs cannot be moved from their database to files.
+// These errors explain why the raft logs cannot be moved from Pebble to log files.
 var (
 	errNoRoomForFiles = errors.New("not enough disk space to copy the raft logs")
 	errMountPoint     = errors.New("cannot replace the directory that holds the raft log files")
@@ -105,7 +105,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	if err := be.cfg.FS.Remove(be.dir.path(logFilesName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: %w", errMountPoint, err)
 	}
-	// Remove the copy after a failure, because the next start may need the disk space.
+	// Remove the temporary directory after a failure, because the next start may need the disk space.
 	moved := false
 	defer func() { // Use defer, because a failed write may terminate the goroutine.
 		if !moved {
@@ -125,8 +125,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// All logs are empty, but create a file anyway. An empty directory would make the next start fall back to the
-		// old log database, which may be partly removed by then.
+		// All raft logs are empty, but create a log file anyway. With an empty directory, the next start would fall
+		// back to the database that held the logs before this move. That database may be partly removed by then.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

@@ -11,7 +11,8 @@ import (
 
 // Member is one running member. All methods may be called concurrently.
 //
-// A Member is made of parts, each with its own state and locks. Only Member refers to all the parts.
+// A Member consists of components, such as readPath and membership, each with its own state and locks. Only Member
+// refers to all of them.
 type Member struct {
 	*env
 	backend *backend

@@ -98,8 +98,8 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation counts a failed or timed-out attempt to get the revision for a linearizable read. err is the attempt's
-// outcome.
+// confirmation updates the metrics after an attempt to get the revision for a linearizable read. It counts only
+// failures and server-side timeouts. err is the attempt's outcome.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

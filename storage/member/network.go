@@ -67,7 +67,7 @@ func (nw *network) noteConnected(id uint64) {
 	nw.leaving.Delete(id)
 }
 
-// noteLost records the end of a connection.
+// noteLost records that the connection to member id has ended.
 func (nw *network) noteLost(id uint64) {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()

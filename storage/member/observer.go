@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// observer receives the events of one replica, backend.replicas[place], and passes them on to the member's
-// components.
+// observer implements [group.Observer] for one replica, backend.replicas[place]. It passes the replica's notifications
+// on to the member's components.
 type observer struct {
 	m     *Member
 	place int

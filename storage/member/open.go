@@ -223,7 +223,8 @@ func (m *Member) startWorkers() {
 		for _, r := range m.backend.replicas {
 			r.Stop()
 		}
-		m.seq.local.End() // A new epoch may have begun while the groups were stopping.
+		// End the epoch again: this member may have become the sequencer while the groups were stopping.
+		m.seq.local.End()
 		m.writes.failAnswers()
 	})
 	if m.network.peers != nil {

@@ -30,7 +30,7 @@ type origin struct {
 	Source string `json:"source,omitempty"`
 }
 
-// emptyOrigin returns the origin of a cluster that was not restored.
+// emptyOrigin describes the initial state of a cluster that started empty, rather than from a backup or snapshot.
 func emptyOrigin() origin {
 	return origin{Revision: mvcc.FirstRevision, Source: "an empty data directory"}
 }
@@ -117,7 +117,7 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	defer cancel()
 	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
 	if err != nil {
-		return ctx.Err() // No member has answered, so assume a new cluster, unless ctx was cancelled.
+		return ctx.Err() // No member has answered, so assume a new cluster. The result is nil unless ctx has ended.
 	}
 	self, _ := find(answer.Members, be.id.MemberID)
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {

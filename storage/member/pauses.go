@@ -11,14 +11,14 @@ type pauses struct {
 	backend *backend
 	seq     *sequencerLink
 
-	// lastTick is the time of the last tick, as a duration since env.began.
+	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
 	// doubtUntil is the time until which mayBeDeposed assumes that another member may have become the sequencer. It is
 	// one election timeout after the last detected pause, as a duration since env.began.
 	doubtUntil atomic.Int64
 }
 
-// tick records a tick. A late tick counts as a pause.
+// tick is called every Config.TickInterval. If the call is late, tick assumes that the process was suspended.
 func (p *pauses) tick() {
 	now := p.cfg.Clock.Since(p.began)
 	if p.isTickOverdue(now) {

@@ -3,8 +3,9 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is the raft group number that marks a RequestProgress message. No real group has this number, so
-	// older members ignore the message. The number is part of the protocol between members.
+	// progressGroup is a reserved raft group number. [Member.RequestProgress] sends its request as a raft message for
+	// this group. No real group has the number, so members of older releases ignore the message. The number is part of
+	// the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the length of RequestProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.
@@ -20,7 +21,7 @@ func (m *Member) RequestProgress(key []byte, revision int64) {
 	}
 	// This encoding is part of the protocol between members.
 	payload := append(binary.AppendUvarint(nil, uint64(revision)), key...)
-	for _, id := range r.Voters { // Learners serve no watches.
+	for _, id := range r.Voters { // Skip learners, because they serve no watches.
 		if id != m.id.MemberID {
 			m.network.peers.Send(id, progressGroup, payload, false)
 		}

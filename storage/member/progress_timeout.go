@@ -69,7 +69,8 @@ func (be *backend) workCounter() (n int64) {
 	return n
 }
 
-// askWorkCounter returns the sequencer's workCounter.
+// askWorkCounter asks the sequencer for a counter that grows while it works on large requests (see
+// [backend.workCounter]).
 func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.workCounter(), nil
@@ -86,7 +87,8 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorkCounter handles the request that askWorkCounter sends.
+// serveWorkCounter answers methodWorkCounter. It returns a counter that grows while this member works on large
+// requests.
 func (be *backend) serveWorkCounter() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

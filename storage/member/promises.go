@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// The promises type sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, 4).
+// promises tells the other members which revision they may serve, by sending them each [revline.Promise] of the
+// sequencer (docs/protocol.md, section 4).
 //
 // A promise holds a revision, and a log index for each group. Once a member has applied those indexes, it has every
 // change up to that revision. A member also compares the indexes with its own to find out how far it lags.
@@ -16,11 +17,12 @@ type promises struct {
 	backend *backend
 	network *network
 
-	// newest is the newest promise received from the sequencer, or nil if none has arrived.
+	// newest is the last [revline.Promise] received from the sequencer, or nil if none has arrived.
 	newest atomic.Pointer[revline.Promise]
 }
 
-// send sends the current [revline.Promise] to the other members.
+// send tells the other members the closed revision, and the log index that they must apply in each group to reach it
+// (a [revline.Promise]).
 func (ps *promises) send() {
 	r := ps.backend.core.Replicas()
 	if ps.network.peers == nil || r.Alone() {
@@ -40,7 +42,7 @@ func (ps *promises) send() {
 	}
 }
 
-// note stores p as the newest promise, unless a promise of a later epoch has arrived.
+// note stores p as the newest [revline.Promise] from the sequencer, unless one from a later epoch has arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()

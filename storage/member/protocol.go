@@ -17,11 +17,12 @@ const (
 	methodRenew
 	methodTimeToLive
 	methodMembers
-	// methodJoin may be called on any member. The caller does not know the cluster yet.
+	// methodJoin asks for the cluster's ID, routes and members. Any member serves it, even to a caller that has not
+	// joined yet.
 	methodJoin
 	methodRecords
 	methodLinearizableMembers
-	// methodHash may be called on any member.
+	// methodHash asks a member for a checksum of its keys and values. It may be called on any member.
 	methodHash
 	// methodDoChecked is like methodDo, but its payload begins with a TableVersion.
 	methodDoChecked
@@ -34,12 +35,12 @@ const (
 	methodTime
 	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
 	methodAppliedIndexes
-	// methodTokenKeys may be called on any member.
+	// methodTokenKeys asks a member for the keys with which it signs auth tokens. It may be called on any member.
 	methodTokenKeys
 	methodWorkCounter
 	// methodLeaving may be called on any member. It announces that the caller is stopping.
 	methodLeaving
-	// methodReport may be called on any member.
+	// methodReport asks a member for its health report (see Config.Report). It may be called on any member.
 	methodReport
 	// methodAudit fetches a member's audit events after a cursor. It may be called on any member.
 	methodAudit
@@ -80,7 +81,8 @@ func toRemote(err error) error {
 	return &peer.RemoteError{Message: err.Error()}
 }
 
-// fromRemote translates the error of a call to another member.
+// fromRemote converts the error of a call to another member into a local error. It decodes the result of toRemote, and
+// maps transport failures to errors of package group.
 func fromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {

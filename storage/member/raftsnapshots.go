@@ -30,7 +30,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Register the receiver before returning, so that the log entries after the snapshot are not truncated.
+	// Before returning, register the replica that will receive the snapshot. This keeps the log entries after the
+	// snapshot from being truncated.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()

@@ -155,7 +155,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	return p.Revision, err
 }
 
-// awaitPoint is like point, but asks again if the sequencer changes.
+// awaitPoint asks the sequencer which revision and log indexes a linearizable read of the groups must wait for. It asks
+// again if the sequencer changes.
 func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
 	err = rp.seq.retry(ctx, func(ctx context.Context) (err error) {
 		p, err = rp.point(ctx, groups)

@@ -54,8 +54,8 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints asks the sequencer for a [revline.Point], and passes the answer to all the reads that were waiting before
-// the call. It repeats this until no read is waiting.
+// askPoints asks the sequencer for the revision to read at (a [revline.Point]), and passes the answer to all the reads
+// that were waiting before the call. It repeats this until no read is waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {
@@ -78,12 +78,14 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// The encoding of methodPoint is part of the protocol between members. All fields are uvarints:
+// askMinCoreIndex makes the sequencer include MinCoreIndex in its reply to methodPoint. Older releases send neither
+// field.
+//
+// methodPoint asks for the [revline.Point] of a linearizable read. Its encoding is part of the protocol between
+// members. All fields are uvarints:
 //
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
-//
-// The reply includes MinCoreIndex only if the request includes askMinCoreIndex. Older releases send neither.
 const askMinCoreIndex = 1
 
 // remotePoint asks the sequencer for a [revline.Point]: the revision to read at, and the log indexes that the groups

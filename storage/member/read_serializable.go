@@ -27,9 +27,10 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Prefer the highest revision that this member may have reported to clients, so that they do not see the revision
-	// decrease. The read need not wait if the requested groups have applied every change up to that revision, even if
-	// other groups lag. That is often true on a former sequencer, which has applied every write that it acknowledged.
+	// If possible, read at the highest revision that this member may have reported, so that clients do not see the
+	// revision decrease. The read need not wait if the requested groups have applied every change up to that revision,
+	// even if other groups lag. That is often true on a former sequencer, which has applied every write that it
+	// acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

@@ -15,8 +15,8 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the revision that this member must reach to count as caught up. It comes from the first
-	// [revline.Promise] that the core group's leader sends to this member, and is 0 until then.
+	// firstPromise is the revision that this member must reach to count as caught up. It is the first closed revision
+	// ([revline.Promise.Closed]) that the core group's leader sends to this member, and is 0 until then.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
@@ -84,7 +84,7 @@ func (m *Member) publish(ctx context.Context) {
 }
 
 // awaitRecords waits until this member has the cluster's current records, such as its users. Catching up to a revision
-// (see readiness.firstPromise) is not enough, because changing a record does not create a revision.
+// is not enough, because changing a record does not create a revision.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
@@ -92,7 +92,7 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. After a timeout, the caller would retry and get a newer point from the sequencer, so a
+	// Wait without a timeout. After a timeout, the caller would retry and get a later log index to wait for, so a
 	// lagging member might never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }

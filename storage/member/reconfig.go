@@ -124,8 +124,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
 		}
-		// During a membership change the sequencer often loses its leadership or its connection. Retry at the next
-		// sequencer.
+		// During a membership change the sequencer often loses its leadership or its connection. Send the change again,
+		// marked as a retry, because the first attempt may have taken effect.
 		change.Again = true
 	}
 	return decodeMembers(reply)
@@ -212,7 +212,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // after a crash that the change is committed. Even if all members crash right after the change is acknowledged, any
 // majority of the new membership can then elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Skip the extra entry in two cases:
+	// An empty entry after a membership change makes members save their commit index. Skip this entry in two cases:
 	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
 	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit.
 	//     Acknowledge the change now, as etcd does, before this member loses its leadership.

@@ -61,7 +61,7 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 
 // caughtUpRequest asks a group's leader whether a learner is in sync in that group.
 type caughtUpRequest struct {
-	// Place is the group's index in the list of groups, sorted by ID.
+	// Place identifies the raft group by its zero-based position among all groups, sorted by ID.
 	Place   int    `json:"part"`
 	Learner uint64 `json:"learner"`
 }
@@ -96,7 +96,8 @@ func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, 
 	return nil, rc.isCaughtUp(ctx, q)
 }
 
-// isCaughtUp implements askCaughtUp on the group's leader.
+// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable or too far behind in one group's log. It runs on
+// the group's leader, and answers askCaughtUp.
 func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	all, err := rc.backend.replicas[q.Place].progress(ctx)
 	if err != nil {

@@ -26,7 +26,7 @@ type records struct {
 	// tables has an entry for each table that was ever read. The entry is nil if the table must be read again. The
 	// map is replaced and never modified, so that a request's lookup takes no lock.
 	tables atomic.Pointer[map[string]*table]
-	// changed is notified after every change.
+	// changed is notified after any of the tables has changed.
 	changed notifier
 }
 

@@ -90,8 +90,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load to finish. That call may have read outdated replicas, and may therefore still admit
-	// a removed member. refusesAll must then return false, so that its caller runs ms.load again.
+	// Wait for any running ms.load to finish. That call may have read an outdated raft configuration, and so still
+	// allow a removed member to connect. refusesAll must then return false, so that its caller runs ms.load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

@@ -10,7 +10,7 @@ import (
 // ErrNoReports means that a member runs a version that does not answer AskReport.
 var ErrNoReports = errors.New("member: the other member runs an older version that cannot report its status")
 
-// AskReport calls Config.Report on another member, and returns the result.
+// AskReport fetches another member's health report, which that member builds with Config.Report.
 func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
 	if m.network.peers == nil {
 		return nil, peer.ErrNotSent

@@ -36,7 +36,7 @@ type RestoreConfig struct {
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
 	BumpRevision int64
-	// Version is as in Config.
+	// Version is the program's version. The new data directory records it.
 	Version string
 	Logger  *slog.Logger
 }
@@ -53,7 +53,7 @@ type Restored struct {
 	source string
 }
 
-// BackupFiles identifies a point in time in a backup repository.
+// BackupFiles names a backup repository, and the files in it from which to restore.
 type BackupFiles struct {
 	Repository *backup.Repository
 	Plan       *backup.Plan
@@ -189,7 +189,7 @@ const (
 	restoreMemTableBytes = 32 << 20
 )
 
-// restoreState builds the state.
+// restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.
 func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restored, error) {
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
 		return Restored{}, err

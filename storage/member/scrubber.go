@@ -23,10 +23,10 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail lets HashKV return the checksum from before the last compaction (see [mvcc.HashTail]). It is nil if there
-	// has been no compaction since the member started.
+	// tail lets HashKV return the hash at the last compacted revision, although the versions that it covers may have
+	// been deleted (see [mvcc.HashTail]). It is nil if there has been no compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
-	// progressed is notified whenever more versions may have been deleted.
+	// progressed is notified whenever the scrubber may have deleted more compacted versions.
 	progressed notifier
 }
 

@@ -17,7 +17,7 @@ type sequencerLink struct {
 	backend *backend
 	network *network
 
-	// local is this member's sequencer.
+	// local does the sequencer's work while this member has that role.
 	local *sequencer.Sequencer
 	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
@@ -107,7 +107,8 @@ func asRetryable(err error) error {
 	return err
 }
 
-// remote returns the member to send requests to, or 0 if requests should wait here.
+// remote returns the ID of the sequencer, to which requests are forwarded. It returns 0 if the sequencer is unknown,
+// has gone silent, or is this member.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
 	// If the leader's heartbeats are overdue, the leader may be dead, so make requests wait. A write that is sent

@@ -77,7 +77,7 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 	}
 }
 
-// describe adds the members, users and alarms to src.
+// describe reads the members, users and alarms from src.View, and adds them to src for the snapshot file.
 func (bk *backups) describe(src *snapshot.Source) error {
 	version, rows, err := src.View.Records(auth.Table)
 	if err != nil {

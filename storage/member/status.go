@@ -54,7 +54,7 @@ func (m *Member) Term() uint64 { return m.backend.core.Status().Term }
 // IsLearner reports whether the member is a learner.
 func (m *Member) IsLearner() bool { return m.backend.core.IsLearner() }
 
-// GroupBytes is like Bytes, for one group.
+// GroupBytes returns the uncompressed size of one group's stored versions. See [Member.Bytes] for all groups.
 func (m *Member) GroupBytes(group mvcc.GroupID) int64 {
 	return m.backend.replicas[group-mvcc.CoreGroup].store.Bytes()
 }

@@ -31,7 +31,7 @@ type tokenKeys struct {
 	others map[uint64][][]byte
 }
 
-// tokenKey is one of this member's keys.
+// tokenKey is a key with which this member signs users' tokens.
 type tokenKey struct {
 	key []byte
 	// activeFrom is the time at which the key becomes the signing key.
@@ -51,7 +51,7 @@ const (
 	maxTokenKeys = 3
 )
 
-// renew creates this member's next key when it is due, and drops the keys that have expired.
+// renew creates this member's next token-signing key when it is due, and drops the member's expired keys.
 func (k *tokenKeys) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -146,5 +146,5 @@ func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve returns this member's keys, concatenated. It handles the request that tokenKeys.fetch sends.
+// serve returns this member's token-signing keys, concatenated. It answers another member's tokenKeys.fetch.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

@@ -62,7 +62,7 @@ func (be *backend) logMismatch(r *replica, err error) error {
 	return nil
 }
 
-// finishDeletes writes all missing tombstones up to rev.
+// finishDeletes writes the tombstones that bulk deletes up to revision rev have not written yet, in all groups.
 func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	for _, r := range be.replicas {
 		for {

@@ -37,10 +37,10 @@ type versionJSON struct {
 	MemberID  string        `json:"member_id"`
 	Name      string        `json:"name"`
 	CreatedBy string        `json:"created_by"`
-	// Routes is the text of a route.Table.
+	// Routes is the mapping of keys to raft groups: a route.Table in text form.
 	Routes string `json:"routes"`
 	Joined bool   `json:"joined"`
-	// Voters is empty if Joined is set.
+	// Voters lists the cluster's initial members. It is empty if this member joined an existing cluster.
 	Voters []voterJSON `json:"voters"`
 	// CRC32C is the checksum of the encoded object, in hexadecimal. The checksum is computed over an encoding in
 	// which this field is empty.

@@ -96,8 +96,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
 		// The caller may have checked the request against a table of records, such as the auth table. Fail if that
-		// table has changed since then. Test this on every attempt, because wp.count runs between attempts and may take
-		// a long time.
+		// table has changed since then. Check on every attempt, because counting the keys to delete (wp.count) between
+		// attempts may take a long time.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -137,7 +137,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 // failed with mvcc.ErrUnsettled.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a request would delete. The caller retries the request with these counts.
+// count counts the keys that a large delete request would remove. Evaluation has refused the request with u, because it
+// needs these counts. The caller retries the request with them.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

@@ -81,7 +81,7 @@ func (ad *adopter) run(groups []GroupID) error {
 	if err := ad.core(); err != nil {
 		return err
 	}
-	// Commit first, because the next step reads these rows.
+	// Commit the batch first, because ad.leases reads from the database and must see these writes.
 	if err := ad.commit(); err != nil {
 		return err
 	}
@@ -132,7 +132,8 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			applied.Written -= freed // Written includes only fully applied entries (see long_entry.go).
+			// applied.Written counts only the bytes of fully applied raft entries (see long_entry.go).
+			applied.Written -= freed
 		}
 		return errors.Join(err, ad.maybeCommit())
 	})
@@ -152,7 +153,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// applied.Written already includes the size of all of d's tombstones. Subtract those that were never written.
+		// applied.Written, the total size of all versions ever written, already counts every tombstone of the bulk
+		// delete d. Subtract the tombstones that were never written.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -210,8 +212,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key had a lease at revision ad.At, attach the key to that lease again. The code above has just deleted
-	// this attachment ('a' row) if the dropped version had the same lease.
+	// If the key had a lease at the backup's revision (ad.At), attach the key to that lease again. If the deleted
+	// version had the same lease, the code above has just removed this attachment ('a' row).
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err

@@ -15,8 +15,8 @@ import (
 // Call [Adopt] twice: before the replay, to prepare the backup's state, and after [Replay.Finish], with the new
 // revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows batches the writes, and counts the bytes written to each group. The method Replay.stores adds these counts
-	// to each group's Applied.Written, and resets them.
+	// rows writes the replayed versions in batches, and counts the bytes written to each group. [Replay.stores] moves
+	// these counts into each group's Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -29,7 +29,8 @@ func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID
 	return r
 }
 
-// Version adds v. Its revision must be higher than the revisions of all versions that were added earlier.
+// Version adds a version of a key to the restored state. Its revision must be higher than those of all versions added
+// earlier.
 func (r *Replay) Version(v *Version) error {
 	if err := r.rows.Version(v); err != nil {
 		return err
@@ -133,7 +134,7 @@ func (r *Replay) stores() (stores []*Store, err error) {
 	return stores, nil
 }
 
-// Table is a table of records.
+// Table holds one table of records: cluster data other than client keys, such as users or alarms.
 type Table struct {
 	Name    string
 	Version int64

@@ -20,7 +20,7 @@ type Batch struct {
 	// one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written counts the bytes already committed for an entry that is too large for one batch.
+	// written counts the bytes that earlier Pebble batches have written, if a log entry is too large for one batch.
 	written int
 	out     Outcome
 	next    Applied
@@ -31,7 +31,7 @@ type Batch struct {
 	// none to store.
 	time int64
 
-	// indexed counts the events in out that already have a row in the revision index.
+	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
 	indexed int
 
 	// bulk holds the BulkDeletes that were added to the batch.
@@ -48,7 +48,7 @@ type Batch struct {
 	// putBytes is the total size of the keys and values that were put.
 	putBytes int64
 
-	// freeEvents holds preallocated events.
+	// freeEvents holds unused events for the batch's next changes. They are allocated several at a time.
 	freeEvents []eventWithKV
 
 	*scratch
@@ -121,7 +121,7 @@ type LeaseChange struct {
 	TTL int64
 	// Remaining is the lease's remaining TTL in seconds, as recorded by a checkpoint.
 	Remaining int64
-	// Group is the group that was added (LeaseJoined) or removed (LeaseLeft).
+	// Group is the group that may now attach keys to the lease (LeaseJoined), or may no longer do so (LeaseLeft).
 	Group GroupID
 	Kind  LeaseChangeKind
 }
@@ -347,7 +347,8 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// EpochPosition returns Applied.Epoch, Applied.Number and Applied.Completed as of this batch.
+// EpochPosition returns the group's sequencer epoch, the number of the last entry applied in that epoch, and the ID of
+// the last completed multi-group change. The values include this batch (see [Applied]).
 func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
@@ -447,8 +448,9 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk is the commit path for a batch that has BulkDeletes, or that has postponed the deletion of lease
-// attachments (b.detached). It deletes each of those attachments unless a BulkDelete still needs it.
+// commitBulk commits a batch that has BulkDeletes or b.detached rows. Those rows attached keys to leases, and their
+// deletion was postponed. commitBulk deletes each of them, unless an unfinished BulkDelete needs the row to find the
+// lease's keys.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
@@ -456,7 +458,7 @@ func (b *Batch) commitBulk() error {
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
-			continue // WriteTombstones deletes this row later.
+			continue // A bulk delete still needs this lease attachment. WriteTombstones deletes it later.
 		}
 		if err := b.pb.Delete([]byte(row), nil); err != nil {
 			return err

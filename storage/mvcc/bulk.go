@@ -56,7 +56,7 @@ func (d *BulkDelete) Touches(span Span) bool {
 	return bytes.Compare(span.Key, d.Last) <= 0 && (span.End == nil || bytes.Compare(d.First, span.End) < 0)
 }
 
-// versionBytes returns the total size of d's tombstones and their index rows.
+// versionBytes returns the total size of the delete's tombstones and of their rows in the revision index.
 func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) + 2*d.KeyBytes }
 
 // check returns an error if d is invalid.
@@ -73,8 +73,8 @@ type bulkDelete struct {
 	// The fields below record the progress. To write them, hold both Store.scrubMu and Store.commitMu. To read
 	// them, hold either lock.
 	written      int64  // number of tombstones written so far
-	writtenBytes int64  // total length of their keys
-	at           []byte // last key processed
+	writtenBytes int64  // total key length of the written tombstones
+	at           []byte // tombstones are written up to and including this key
 }
 
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
@@ -103,7 +103,7 @@ func (bd bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int6
 	return false, nil
 }
 
-// deletesHead is like bulkDeletes.deletes, for a version whose Head is already known.
+// deletesHead reports whether a BulkDelete at or before revision upTo deletes the version of key whose metadata is h.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return bd.next(key, h, upTo) != 0
 }
@@ -154,7 +154,7 @@ func (bd bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
 	return some
 }
 
-// before returns the BulkDeletes whose main revision is below the given one.
+// before returns the BulkDeletes at revisions below main.
 func (bd bulkDeletes) before(main int64) bulkDeletes {
 	n := 0
 	for n < len(bd) && bd[n].Rev.Main < main {
@@ -215,7 +215,8 @@ func (s *Store) setPending(bd bulkDeletes) {
 // LastBulk returns an upper bound on the revisions of the store's BulkDeletes, pending or finished.
 func (s *Store) LastBulk() int64 { return s.lastBulk.Load() }
 
-// noteBulk raises s.lastBulk to the highest revision in l. Only Open and the applying goroutine call it.
+// noteBulk raises s.lastBulk to the highest revision of the given bulk deletes. Only Open and the goroutine that
+// applies log entries call it.
 func (s *Store) noteBulk(l ...*bulkDelete) {
 	for _, d := range l {
 		s.lastBulk.Store(max(s.lastBulk.Load(), d.Rev.Main))
@@ -241,7 +242,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	b.store.noteBulk(d) // Raise [Store.LastBulk] before d's rows are committed.
+	b.store.noteBulk(d) // Raise [Store.LastBulk] now, so that it covers this bulk delete before the batch is committed.
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
@@ -292,7 +293,8 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	return d, nil
 }
 
-// viewBulk returns the BulkDeletes that are pending in the view of the given iterator.
+// viewBulk returns the BulkDeletes whose tombstones are not all written yet. It reads them from the same state of the
+// database that the iterator sees.
 func (s *Store) viewBulk(it *engine.Iterator) (bd bulkDeletes, err error) {
 	lower, upper := s.group.bounds(tableBulk)
 	rows, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})

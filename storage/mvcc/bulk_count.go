@@ -27,8 +27,8 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates sel after key has changed from version prev to version cur. prevLive and curLive report whether the
-// key exists before and after the change.
+// Change updates sel's counts and bounds after key has changed from version prev to version cur. prevLive and curLive
+// report whether the key exists before and after the change.
 func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
@@ -188,7 +188,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 // changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read the revision first, so that ChangedSince below finds every change up to it.
+	n.At = s.head() // Read the revision before calling ChangedSince, so that the call finds every change up to n.At.
 	keys := map[string]struct{}{}
 	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
 	// because processing one change costs about as much as scanning sixteen keys.

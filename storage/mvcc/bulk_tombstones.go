@@ -22,12 +22,13 @@ type bulkKeys struct {
 	// attached iterates over the 'a' rows, which list the keys attached to the lease. It is set only if d deletes a
 	// lease's keys.
 	attached *engine.Iterator
-	// data is the iterator for looking up the versions of the lease's keys.
+	// data looks up the versions of each key if the bulk delete removes a lease's keys.
 	data *engine.Iterator
-	// earlier holds the pending BulkDeletes whose revisions are lower than d's.
+	// earlier holds the pending bulk deletes that have a lower revision than the one being iterated (bulkKeys.d).
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator visit every key attached to the lease, even if d does not delete the key.
+	// visitSpared makes the iterator visit every key attached to the lease being revoked, including the keys that the
+	// bulk delete skips.
 	visitSpared bool
 	// spared is set if the bulk delete skips the current key, because the key is already deleted or no longer belongs
 	// to the lease.
@@ -55,7 +56,7 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn is like bulkKeys, but iterates only over the keys in span.
+// bulkKeysIn returns an iterator over the keys in span that d deletes. See [Store.bulkKeys] for the other parameters.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -122,7 +123,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the head of the newest version of key at or below revision main. *seek is scratch space.
+// newestVersion returns the metadata of key's newest version at or below the given main revision. live is false if
+// there is no such version, or if it is a tombstone. *seek is scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -171,8 +173,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: s.scrubMu blocks ingests, Scrub and other calls of WriteTombstones. While it is held, only this call can
-	// remove a pending BulkDelete.
+	// NB: s.scrubMu keeps out snapshot restores ([Ingest.Commit]), Scrub and other calls of WriteTombstones. While it
+	// is held, only this call can remove a BulkDelete from s.pending().
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
@@ -236,7 +238,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	keys.visitSpared = true // Also visit the keys that d does not delete, to remove their stale 'a' rows.
+	// Also visit the keys that d does not delete, to remove their stale lease attachments ('a' rows).
+	keys.visitSpared = true
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
 		if err != nil {

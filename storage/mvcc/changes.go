@@ -38,7 +38,7 @@ func Changes(
 // last compaction.
 func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	if rev > s.Revision() {
-		return false, nil // Ignore the rows of an entry that is only partly applied.
+		return false, nil // rev is not fully applied yet, even if some of its rows are already written.
 	}
 	w, err := newWalk(ctx, []*Store{s}, Span{}, rev, rev)
 	if err != nil {
@@ -67,7 +67,8 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	}
 	defer w.close()
 	var main int64
-	// nextIs reports whether the next change writes the given record to a key in [first, last].
+	// nextIs reads the next stored change. It reports whether the change has revision main and a key in [first, last],
+	// and whether its encoded version equals record.
 	nextIs := func(first, last, record []byte) bool {
 		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
 			return false
@@ -208,7 +209,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	return k.maybeEmitDelete(k.last, to)
 }
 
-// keyChanges is the state of changesOfKey.
+// keyChanges holds the state of Store.changesOfKey while it turns the versions of one key into events.
 type keyChanges struct {
 	key      []byte
 	from, to int64

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Delta is a view of the versions in a range of revisions, for an incremental backup. Unlike a View, it does
-// not wait for a flush. It must be closed, and is not safe for concurrent use.
+// Delta is a read view of the versions in a range of revisions, for an incremental backup. Unlike a [View], it does
+// not wait for Pebble to flush its memtables. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
 // OpenDelta pins a view of the versions whose main revision is in [from, to]. If a bulk delete in that range

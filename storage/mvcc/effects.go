@@ -78,7 +78,7 @@ func (e *Effects) Put(sub int64, key []byte, h Head, leaseBefore int64, value []
 	e.bytes(value)
 }
 
-// Delete writes a tombstone for key.
+// Delete adds an effect that writes a tombstone for key, at sub-revision sub. leaseBefore is the key's lease, or 0.
 func (e *Effects) Delete(sub int64, key []byte, leaseBefore int64) {
 	e.kind(effectDelete)
 	e.num(sub)
@@ -135,7 +135,7 @@ func (e *Effects) LeaseJoin(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-// LeaseLeave undoes LeaseJoin.
+// LeaseLeave records that group g no longer has keys attached to a lease. It undoes LeaseJoin.
 func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.kind(effectLeave)
 	e.num(id)

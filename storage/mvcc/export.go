@@ -44,7 +44,7 @@ type chunkSums struct {
 
 func newChunkSums() chunkSums { return chunkSums{table: crc32.MakeTable(crc32.Castagnoli)} }
 
-// next returns the checksum of the next chunk.
+// next adds chunk to the running checksum, and returns the checksum of all chunks so far.
 func (c *chunkSums) next(chunk []byte) uint32 {
 	c.sum = crc32.Update(c.sum, c.table, chunk)
 	return c.sum
@@ -57,7 +57,8 @@ type Export struct {
 	maxBytes int
 	applied  Applied
 	conf     []byte
-	// closedKey and restoredKey identify the two meta rows that are not exported.
+	// closedKey and restoredKey are the keys of the metadata rows metaClosed and metaRestored. The export skips both
+	// rows.
 	closedKey, restoredKey []byte
 	sums                   chunkSums
 	rows                   uint64

@@ -25,9 +25,9 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at revision
-// maxCompacted, which is the highest compacted revision of any store. The last argument is a lower bound for
-// maxCompacted.
+// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at one revision, which
+// it returns as maxCompacted. That revision is the maximum of the compacted argument and the stores' compacted
+// revisions.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -38,8 +38,8 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Check for a compaction only after opening w, which holds a view of each store. If rev is not compacted now, those
-	// views contain every version to be hashed.
+	// Check for a compaction only after newWalk has opened a read view of each store. If rev is not compacted now,
+	// those views contain every version to be hashed.
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
@@ -95,8 +95,8 @@ type hasher struct {
 // newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes that w visits. A change at or below revision compacted is included only if it is still its
-// key's live version at revision anchor.
+// addAll hashes the changes that w iterates over. It skips a change at or below the compacted revision, unless the
+// change is a put that is still its key's newest version at the anchor revision.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

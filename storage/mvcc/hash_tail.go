@@ -8,16 +8,16 @@ import "context"
 // The hash at To also covers the older versions that are still live at To. These versions survive the compaction, so
 // [HashTail.HashKV] reads them from the stores.
 type HashTail struct {
-	// From is the revision of the previous compaction.
+	// From is the revision of the compaction that preceded the one at To.
 	From int64
-	// To is the revision of the new compaction. The hash is computed at this revision.
+	// To is the revision of the compaction that follows the one at From. The hash is computed at To.
 	To int64
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum is the complete hash, including the versions up to From. This happens if no key exists
-	// at To. In that case etcd's hash includes old versions that the compaction will delete, so [NewHashTail] must hash
-	// them in advance.
+	// isFullHash is set if sum is the complete hash at revision To, including the versions up to revision From. This
+	// happens if no key exists at revision To. etcd's hash then includes old versions that the compaction will delete,
+	// so [NewHashTail] must hash them in advance.
 	isFullHash bool
 }
 
@@ -44,7 +44,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 		return nil, err
 	}
 	defer w.close()
-	// Repeat the check, because a snapshot may have replaced the rows since the first check.
+	// Check again, because a raft snapshot may have replaced a store's rows since the first call of areScrubbed.
 	if !areScrubbed(stores, t.From) {
 		return nil, nil
 	}
@@ -53,7 +53,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	return t, err
 }
 
-// areScrubbed reports whether every store is scrubbed exactly up to rev.
+// areScrubbed reports whether every store has deleted its compacted versions exactly up to rev (see [Store.Scrubbed]).
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
 		s.scrubMu.Lock()

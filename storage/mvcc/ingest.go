@@ -52,20 +52,21 @@ type Ingest struct {
 	paths []string
 	sums  chunkSums
 	rows  uint64
-	// last is the greatest key received so far.
+	// last is the greatest row key received from the snapshot so far.
 	last []byte
-	// keys holds the keys of the meta rows that the ingest inspects.
+	// keys holds the Pebble keys of the group's metadata rows, to recognize these rows in the received snapshot.
 	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
-	// applied, conf, scrubbed and bulk are decoded from the received rows.
+	// The next four fields are decoded from the snapshot's rows. They hold the sender's applied log position, its raft
+	// configuration, the revision up to which it has deleted compacted versions, and its bulk deletes.
 	applied  Applied
 	conf     []byte
 	scrubbed int64
 	bulk     bulkDeletes
 
-	wroteRestored bool // the metaRestored row is written
+	wroteRestored bool // the row with the snapshot's index and term is written
 	complete      bool // the last chunk has arrived
-	finished      bool // the tables are durable
+	finished      bool // the new sstables are durable
 
 	// err is the error that ended the ingest.
 	err error
@@ -184,7 +185,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes and saves the rows that the ingest needs later: the BulkDeletes and some of the meta rows.
+// note decodes a snapshot's row, and saves it in the Ingest if it is needed later. Such rows hold a BulkDelete, the
+// applied index, raft's configuration, or the result of [Ingest.Scrubbed].
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:

@@ -74,8 +74,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// Keep the metaUnfinished row until the partly written entry has been applied. After a restart, the replay of the
-	// log may first apply earlier entries, and their batches must not delete the row.
+	// The metaUnfinished row marks a partly written log entry. Keep the row until that entry is fully applied. After a
+	// restart, the replay of the log may first apply earlier entries, and their batches must not delete the row.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -10,14 +10,15 @@ import (
 
 // These constants name the rows of a group's metadata table ('m'). They are part of the file format.
 const (
-	// metaApplied: the applied position (Applied), written in the same batch as the changes.
+	// metaApplied: how far the raft log has been applied (see [Applied]). The row is written in the same batch as the
+	// applied changes.
 	metaApplied = "applied"
 	// metaClosed: a revision up to which the member has applied everything in all groups, 8 bytes; see
 	// [Batch.SetClosed].
 	metaClosed = "closed"
 	// metaCompacted: the compacted revision, 8 bytes.
 	metaCompacted = "compacted"
-	// metaScrubbed: the main revision up to which Scrub has run, 8 bytes.
+	// metaScrubbed: the main revision up to which [Store.Scrub] has deleted compacted versions, 8 bytes.
 	metaScrubbed = "scrubbed"
 	// metaFreed: the total size of the versions that Scrub has deleted, as an 8-byte number; see Store.Bytes.
 	metaFreed = "freed"
@@ -27,8 +28,8 @@ const (
 	// groups. The row holds the decision's 8-byte ID, followed by its effects on the other groups, encoded as in that
 	// entry.
 	metaDecision = "decision"
-	// metaRestored: the index and the term of the last ingested snapshot, 8 bytes each; see
-	// Store.Restored.
+	// metaRestored holds the index and term of the last raft snapshot that the store has ingested, 8 bytes each (see
+	// Store.Restored).
 	metaRestored = "restored"
 	// metaUnfinished holds the highest revision written so far by a partly applied log entry, as an 8-byte number. The
 	// row exists only while a large entry is being applied in several batches (see long_entry.go).
@@ -47,7 +48,8 @@ type Applied struct {
 	// Completed is the ID of the last decision that this group has carried out. A decision is an entry in the core
 	// group's log that commits a multi-group change (see [Store.Decision]).
 	Completed uint64
-	// Written is the total size of all versions ever written; see Store.Bytes.
+	// Written is the total size in bytes of all key versions that the group has written, including those deleted since
+	// (see Store.Bytes).
 	Written int64
 }
 

@@ -126,7 +126,7 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 			revision, compacted, scrubbed, r.last.Main)
 	}
 	for _, g := range r.groups {
-		// Commit first, because attach reads these rows.
+		// Commit the pending batch first, because r.attach reads the restored rows from the database.
 		if err := r.commit(); err != nil {
 			return fmt.Errorf("mvcc: cannot write the restored data: %w", err)
 		}
@@ -158,14 +158,16 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes the stale lease attachments ('a' rows) of group g. For each lease that still has keys in g, it also
-// records in the core group that g uses the lease (a 'j' row).
+// attach deletes group g's lease attachments ('a' rows) for keys that were later detached or deleted. For each lease
+// that still has keys in g, it also records in the core group that g uses the lease (a 'j' row).
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	var joined int64 // The ID of the last lease recorded in core. The IDs arrive sorted, so this suffices to skip repeats.
+	// joined is the last lease for which a 'j' row was written, to record that g has keys of that lease. Lease IDs
+	// arrive sorted, so this suffices to skip repeats.
+	var joined int64
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil

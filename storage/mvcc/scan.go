@@ -71,7 +71,8 @@ type Scanner struct {
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
-	// deletes holds the pending BulkDeletes that may delete keys in the segment.
+	// deletes holds the BulkDeletes that might cover keys in the segment's key range, and whose tombstones are not all
+	// written yet.
 	deletes bulkDeletes
 }
 
@@ -174,7 +175,8 @@ func (sc *Scanner) nextInSegment() bool {
 	return false
 }
 
-// nextSegment moves to the next segment, if there is one.
+// nextSegment moves the scan to the next [Segment], a part of the span that one store holds. If none is left, the
+// scan ends.
 func (sc *Scanner) nextSegment() {
 	if len(sc.rest) == 0 {
 		sc.done = true
@@ -241,7 +243,7 @@ func (sc *Scanner) fail(err error) {
 // Key returns the current key, valid until the next move.
 func (sc *Scanner) Key() []byte { return sc.key }
 
-// record returns the current version.
+// record returns the metadata and the value of the key version at the scanner's position.
 func (sc *Scanner) record() (h Head, value []byte, err error) {
 	rec, err := sc.it.ValueAndErr()
 	if err != nil {

@@ -72,8 +72,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 // because more of their lookups hit the same Pebble block.
 const roundSteps = 32
 
-// scrubSome runs one round: it finds the replaced versions, passes them to the Keeper if there is one, and deletes
-// them.
+// scrubSome runs one round of Scrub. It finds a batch of versions that compaction has freed, passes them to the
+// [Keeper] if there is one, and deletes them.
 func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	s.scrubMu.Lock()
 	locked := true
@@ -121,22 +121,23 @@ type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
-	// from is the revision at which the previous round or compaction ended. to is the last revision of this round.
+	// from is the revision at which the previous [scrubRound] or compaction ended. to is the last revision that this
+	// round scrubs.
 	from, to int64
-	// keptUpTo is the revision to pass to [Keeper.EndRound]. When the round ends, the keeper has received every version
-	// that a compaction at that revision would delete.
+	// keptUpTo is the revision to pass to [Keeper.EndRound]. By the end of this scrubRound, the [Keeper] has received
+	// every version that a compaction at keptUpTo would delete.
 	keptUpTo int64
-	// changes holds the changes that remain to be scrubbed, in revision order. It begins with the changes of the
-	// previous round's last revision, because that round left their tombstones in place.
+	// changes holds the puts and deletes whose replaced versions remain to be deleted, in revision order. It begins
+	// with those of the previous round's last revision, because that round left their tombstones in place.
 	changes []scrubChange
-	// tooLong is set if a revision has too many changes for a round. scrubLong handles that revision.
+	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
 	tooLong bool
 	// last is the last revision that is completely scrubbed.
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes counts the bytes that this round has passed to the [Keeper]. If it exceeds maxBytes, the round starts
-	// over with fewer changes.
+	// keptBytes counts the bytes of the versions that this scrub round has passed to the [Keeper], for the history. If
+	// keptBytes exceeds maxBytes, the round starts over with fewer changes.
 	keptBytes, maxBytes int64
 	// tombstones holds the deletions that were made at the last scrubbed revision. Their tombstone rows stay until the
 	// scrub moves on to a later revision.
@@ -239,8 +240,9 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the round's changes into r.changes. It reads whole revisions, and normally at least one. If a single
-// revision has too many changes for one round, list stops before that revision (see cutLong).
+// list reads the changes that this round will scrub from the revision index into r.changes. It reads whole revisions,
+// and normally at least one. If a single revision has too many changes for one round, list stops before that revision
+// (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -267,7 +269,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	return nil
 }
 
-// looksPerYield is the number of lookups between two yields of the processor.
+// looksPerYield is how many changes findReplaced looks up between two calls of runtime.Gosched.
 const looksPerYield = 16
 
 // findReplaced looks up the older version that each change replaced. It offers these versions to the [Keeper] before
@@ -301,8 +303,9 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// Set c.tombstone only if the deletion is the key's last change in this revision. Otherwise the key's next
-		// change replaces the tombstone, and Scrub deletes it like any other replaced version.
+		// c.tombstone makes Scrub remove the tombstone of a deletion. Set it only if the deletion is the key's last
+		// change in this revision. Otherwise the next change replaces the tombstone, and Scrub removes it like any
+		// other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -312,8 +315,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				}
 			}
 		}
-		// The next row, if any, is the version that c replaced. Ignore the rows after it: each was replaced by an
-		// earlier change, and is deleted when that change is scrubbed.
+		// The next row, if any, is the version that change c replaced. Ignore the key's older rows: an earlier change
+		// replaced each of them, and Scrub deletes the row when it handles that change.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
@@ -354,12 +357,12 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 	return nil
 }
 
-// scrubStep is one batch of deletions.
+// scrubStep is one write batch in which [Store.Scrub] deletes compacted versions.
 type scrubStep struct {
 	batch *engine.Batch
 	// rows counts the rows that were examined or deleted.
 	rows int
-	// versions counts the deleted versions, which have two rows each.
+	// versions counts the deleted versions. Each has two rows: its data, and its entry in the revision index.
 	versions int
 	// freed is the total size of the deleted versions, in bytes.
 	freed int64
@@ -372,7 +375,7 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// A step ends only between two revisions, and only after it has finished at least one revision.
+		// End the batch of deletions only between two revisions, and only after it has finished at least one revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break
@@ -431,7 +434,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 	return nil
 }
 
-// commitScrub commits a step, and records the given revision as scrubbed.
+// commitScrub commits a batch that deletes compacted versions, and records that Scrub has reached the given revision.
 // REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	s.scrubbing.Store(to)

@@ -16,10 +16,11 @@ type Keeper interface {
 	// replaced at a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions
 	// again.
 	BeginRound(from, to int64)
-	// MaxRoundBytes returns the approximate size limit of a round, in bytes.
+	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd divides a round into batches: it returns the last revision of the batch that starts at rev.
-	// Within a batch, Keep receives the versions in key order, and each key's versions newest first.
+	// BatchEnd returns the last revision of the batch that starts at rev. The scrub uses it to split a round (see
+	// BeginRound) into batches. Within a batch, Keep receives the versions in key order, and each key's versions newest
+	// first.
 	BatchEnd(rev int64) (last int64)
 	// Wants reports whether to keep a version of key. freedAt is the lowest compaction revision that frees the
 	// version. For a put, this is the revision of the key's next change. For a tombstone, it is the tombstone's

@@ -25,7 +25,8 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If main is the first revision left to scrub, leave the round empty. [Store.scrubLong] will handle that revision.
+	// If the oversized revision (main) is the first one left to scrub, leave this scrub round empty. [Store.scrubLong]
+	// will handle that revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -36,8 +37,8 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs revision from+1, which has too many changes for one round. It returns early if the store ingests a
-// snapshot in the meantime.
+// scrubLong deletes the compacted versions that revision from+1 replaced. That revision has too many changes for one
+// [scrubRound]. scrubLong returns early if the store ingests a snapshot in the meantime.
 func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	// Make two passes, so that the [Keeper] has all of the obsolete versions before any is deleted. The first pass only
 	// hands them to the Keeper. The second pass has a nil Keeper, and deletes them.
@@ -117,9 +118,10 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 }
 
 // stepOfLong runs one step of scrubLong: it takes a few changes from r.changes, and deletes the versions that they made
-// obsolete. If r.keeper is set, it only clears r.changes, because that pass of scrubLong must not delete anything.
+// obsolete. If r.keeper is set, it only clears r.changes. That is scrubLong's first pass, which hands the versions to
+// the [Keeper] and must not delete any.
 //
-// stepOfLong returns false if a snapshot has been ingested since the scrub started.
+// stepOfLong returns false if a raft snapshot has been ingested since the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -149,7 +151,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		s.partlyScrubbed.Store(true) // Store.Scrubbed will return r.to, although that revision is not fully scrubbed yet.
+		// Some compacted versions of revision r.to remain, although Store.Scrubbed will now return that revision.
+		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}
 	if err := s.commitScrub(&step, r.to); err != nil {

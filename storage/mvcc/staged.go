@@ -21,10 +21,10 @@ func (b *Batch) Stage(piece []byte) error {
 	return b.pb.Set(b.keyBuf, piece, nil)
 }
 
-// Staged returns the staged pieces, in order.
+// Staged returns the stored pieces of an incomplete log entry, in order; see [Batch.Stage].
 func (b *Batch) Staged() [][]byte { return b.staged }
 
-// Unstage drops the staged pieces.
+// Unstage deletes the pieces of a large entry that [Batch.Stage] has stored.
 func (b *Batch) Unstage() error {
 	for i := range b.staged {
 		b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], i)
@@ -36,7 +36,8 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns the stored pieces of an incomplete entry; see [Batch.Stage]. Only the applying goroutine may call it.
+// Staged returns the pieces stored so far of a large entry that is split across several raft log entries; see
+// [Batch.Stage]. Only the applying goroutine may call it.
 func (s *Store) Staged() [][]byte { return s.staged }
 
 // StagedBytes returns the total size of the stored pieces of an incomplete entry; see [Batch.Stage]. Any goroutine may

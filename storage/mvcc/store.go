@@ -24,18 +24,18 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which Scrub has run.
 	scrubbed atomic.Int64
-	// scrubbing is the revision up to which Scrub has started to delete versions. It advances before the deletion, and
-	// scrubbed advances after it. See [Store.CompleteFrom].
+	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
+	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
 	// partlyScrubbed is set while [Store.Scrubbed] returns a revision that is not fully scrubbed yet. This happens if
 	// the revision has so many changes that scrubbing it takes several steps (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
 	resumed bool
-	// roundChanges limits how many changes Scrub examines in one round, or is 0 for no limit. Scrub adjusts it so that
-	// the versions passed to the [Keeper] fit in Keeper.MaxRoundBytes.
+	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
+	// no limit. Scrub adjusts it so that the versions that a round copies to the history fit in Keeper.MaxRoundBytes.
 	roundChanges int
-	// scrubMu is held by WriteTombstones, ForgetTimes, Ingest.Commit, and each step of Scrub.
+	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
 	// ingestCount lets readers and Scrub detect that a snapshot has replaced the store's rows. [Ingest.Commit]
@@ -44,7 +44,7 @@ type Store struct {
 	// beforeViewHook is for tests, and may be nil. Store.view calls it between loading the pending BulkDeletes and
 	// opening the iterator.
 	beforeViewHook func()
-	// keeper is set by SetKeeper.
+	// keeper receives the compacted versions that Scrub is about to delete. It is nil until SetKeeper is called.
 	keeper Keeper
 
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
@@ -58,12 +58,14 @@ type Store struct {
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
-	// worked is the progress counter that WorkDone returns.
+	// worked increases while the store counts many keys or applies a large log entry. WorkDone returns it as a sign of
+	// progress.
 	worked atomic.Int64
 
 	// applied records how far the log has been applied. The applying goroutine owns it.
 	applied Applied
-	// decided is the revision of the last compaction in the log. The applying goroutine owns it.
+	// decided is the revision of the last compaction applied from the raft log. That compaction might not have taken
+	// effect yet (see DeferCompactions). The applying goroutine owns this field.
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
@@ -189,8 +191,8 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }
 
-// Members calls fn for every member's row. An empty row marks a removed member. fn may keep the
-// row.
+// Members calls fn with the ID and the stored description (row) of each cluster member. An empty row marks a removed
+// member. fn may retain row.
 func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
 	return s.each(lower, upper, func(key, row []byte) error {

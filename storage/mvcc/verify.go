@@ -142,7 +142,7 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// checkTableIDs checks that every row belongs to a known table.
+// checkTableIDs checks that the key of each of the group's rows has a known table ID in its prefix.
 func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -226,9 +226,9 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// The gap between the versions might not be damage. A migration can skip versions, but then compacts the
-			// store in the same multi-group change. That compaction is recorded only in the core group, which has not
-			// applied the change yet.
+			// The mismatch between the two versions might not be damage. A migration can skip versions of a key, but
+			// then compacts the store in the same multi-group change. Only the core group records that compaction, and
+			// core has not applied the change yet.
 			v.isUndecided = true
 			return
 		}
@@ -334,7 +334,8 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// checkSmallTables checks the remaining tables: members, joins, meta, staged pieces, times, leases and records.
+// checkSmallTables checks the tables of members, groups per lease, metadata, pieces of incomplete log entries, revision
+// times, leases and records.
 func (v *verifier) checkSmallTables() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {

@@ -99,8 +99,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Raise v.Compacted to at least the revision that Scrub had reached when the view was opened, because the view
-		// may lack older versions. For this to hold, s.Compacted() and scrubbed must be read after the view is opened.
+		// The view may lack the compacted versions that Scrub had deleted when the view was opened. Raise v.Compacted
+		// to cover these deletions. s.Compacted() and scrubbed must therefore be read after the view is opened.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -134,7 +134,8 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns how far the core group has applied its log. Core may be behind or ahead of the view's Revision.
+// Applied returns the position up to which the core group has applied its raft log. This position may be behind or
+// ahead of the view's Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.
@@ -142,7 +143,7 @@ func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
 
-// set decodes a 'k' row into v.
+// set fills v from a version's revision, key and encoded metadata and value (its 'k' row). An empty rec is a tombstone.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {

@@ -19,18 +19,18 @@ const (
 	// batches are in memory at a time: one is filled while the other is consumed.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
-	// firstBatchRows is the initial value of batcher.rows.
+	// firstBatchRows is the target number of rows in the first batch. Later batches adapt to the size of the rows.
 	firstBatchRows = 1 << 10
 )
 
-// rowBatch holds consecutive revisions, each with its key and its row from the data table (the 'k' row).
+// rowBatch holds versions in revision order. Each has its key, and its encoded metadata and value (its 'k' row).
 type rowBatch struct {
 	rows []batchRow
 	// data holds the keys and the rows.
 	data []byte
 }
 
-// batchRow locates one revision in a batch.
+// batchRow locates the key and value of one revision in a [rowBatch].
 type batchRow struct {
 	rev Revision
 	// store is an index into walk.stores.
@@ -98,8 +98,8 @@ func (bt *batcher) refill() error {
 	return nil
 }
 
-// fetch reads the key and the stored version (the 'k' row, see doc.go) of each given revision into b. It returns false
-// if they do not fit in one batch.
+// fetch fills b with the key and the stored version (the 'k' row, see doc.go) of each revision in rows. It returns
+// false if they do not all fit in b.
 func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }

@@ -196,13 +196,13 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves another member. Normally the other member dialed the
-// connection. If the connection is a callback, this member dialed it.
+// inbound is a connection on which this member serves another member. Normally the other member dialed it. If that
+// member cannot dial this one, it asks this member to dial instead (see callback.go).
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// callsBack is set if the member supports callbacks.
+	// callsBack is set if the other member can be asked to dial this member (see callback.go).
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
@@ -214,11 +214,11 @@ type inbound struct {
 	// active holds the calls that are being handled. inbound.bytes is the total size of their payloads.
 	active map[uint64]*Incoming
 	bytes  int
-	// count is the number of active calls, plus the number of answers in the outbox.
+	// count is the number of calls that are being handled, or whose answers wait to be sent. Config.MaxCalls limits it.
 	count int
 }
 
-// serveTalk serves a Talk stream from another member.
+// serveTalk serves another member's call of the gRPC method Talk. Its stream carries raft messages, calls and replies.
 func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -238,8 +238,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// A member has at most 1<<slotBits outstanding calls, including the calls that we refuse. Give the outbox
-			// room for twice that many answers.
+			// The other member has at most 1<<slotBits calls that await an answer, including calls that this member
+			// refuses. Give the send queue room for twice that many answers.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -312,7 +312,8 @@ func (s *inbound) handleRecord(r *record) error {
 	return nil
 }
 
-// begin accepts a call, or refuses it if there are too many.
+// begin accepts a call from another member. It refuses the call as busy if the connection would exceed Config.MaxCalls
+// or Config.MaxCallBytes.
 func (s *inbound) begin(r *record) error {
 	c := &Incoming{in: s, id: r.id, method: r.method, payload: r.payload, size: len(r.payload)}
 	c.callContext.Context = s.ctx
@@ -340,7 +341,7 @@ func (s *inbound) begin(r *record) error {
 	return nil
 }
 
-// dispatchBatch passes the calls of a frame to Config.HandleBatch.
+// dispatchBatch passes the calls that arrived in one frame to Config.HandleBatch.
 func (s *inbound) dispatchBatch() {
 	if len(s.batch) > 0 {
 		s.t.cfg.HandleBatch(s.member, s.batch)
@@ -364,7 +365,7 @@ func (c *Incoming) handle() {
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer cancels the call's context and returns the record to send to the caller.
+// answer builds the record that carries the handler's reply or error to the caller. It also cancels the call's context.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {
@@ -388,7 +389,7 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // An earlier answer did not fit in the queue, but this one did.
+			continue // This answer is now queued, although an earlier one did not fit.
 		}
 		if r.kind == recordFailure {
 			s.cut() // Not even an error fits in the queue, so close the connection. The caller gets ErrUnknown.
@@ -408,8 +409,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken is called by the writer with each batch that it takes from the outbox. The calls that the batch answers
-// no longer count against Config.MaxCalls.
+// repliesTaken stops counting the calls that batch answers against Config.MaxCalls. The goroutine that writes to the
+// connection calls it for each batch of records that it dequeues.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -40,8 +40,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive already detects when an accepted connection is dead.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the member to call back, and waits at most the dial timeout. It returns a stream for the given gRPC
-// method, with the greetings already exchanged. The stream ends when ctx ends.
+// askForCallback asks the other member to dial this member, and waits at most the dial timeout. It returns a stream for
+// the given gRPC method, with the handshake already done. The stream ends when ctx ends.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {

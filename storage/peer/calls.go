@@ -19,7 +19,8 @@ type pendingCall struct {
 
 	// sent is set once the writer has taken the call from the queue. outbox.mu guards it.
 	sent bool
-	// withdrawn tells the writer to skip the call. outbox.mu guards it.
+	// withdrawn is set if the caller gave up while the call was still queued. The call is then not sent. outbox.mu
+	// guards it.
 	withdrawn bool
 }
 
@@ -36,7 +37,8 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 // callTable assigns IDs to the calls of a connection. An ID consists of a slot number and the slot's use count. The
 // count keeps a late reply from matching a newer call in the same slot.
 type callTable struct {
-	// max limits the concurrent calls. It is at most 1 << slotBits.
+	// max limits the number of concurrent calls. It is at most 1 << slotBits, so that a slot number fits in a call's
+	// ID.
 	max int
 
 	// mu guards the fields below. No other lock is taken while it is held.

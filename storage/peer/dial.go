@@ -69,11 +69,12 @@ type dialer struct {
 
 // carrier is the underlying connection of an outbound stream. *link and *callback implement it.
 type carrier interface {
-	// cut ends the stream at once.
+	// cut ends the stream at once by closing the network connection. The caller must still call close.
 	cut()
-	// close ends the stream and releases the carrier's resources.
+	// close ends the stream and releases the connection's resources.
 	close()
-	// watch cuts the stream if the other side stops responding. It returns when ctx ends, at the latest.
+	// watch ends the stream if the other member stops responding. It returns when ctx ends, at the latest. The function
+	// answered receives the round-trip time of each ping, if the carrier sends any.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 

@@ -35,7 +35,8 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("%s (code %d)", e.Message, e.Code) }
 
-// The classes of failed calls and refused connections. They are part of the protocol, and should not be changed.
+// These values of failure.class tell the other member why a call failed or a connection was refused. They are part of
+// the protocol, and should not be changed.
 const (
 	classNone    = 0
 	classRemote  = 1

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// Limits on the data of a stream.
+// Size limits for the data that members send to each other.
 const (
 	// MaxPayloadBytes limits the size of a raft message, a call, a reply, or one chunk of a
 	// snapshot.
@@ -45,12 +45,12 @@ type record struct {
 	kind byte
 	// method is the method of a call. In a failure, it is the error class.
 	method byte
-	// code is the code of a failure.
+	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte
 	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
-	// call points to the caller's state while a call record is queued.
+	// call is the pending call that this record will send. It is set while a recordCall is queued.
 	call *pendingCall
 }
 

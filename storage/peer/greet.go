@@ -9,7 +9,7 @@ import (
 const (
 	version       = 2
 	oldestVersion = 1
-	// callbackVersion is the first version with callbacks.
+	// callbackVersion is the first protocol version in which a member can ask another member to dial it back.
 	callbackVersion = 2
 )
 

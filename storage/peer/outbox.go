@@ -33,7 +33,8 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the latest notice that arrived while nextNotice was pinned (see noticePinned).
+	// newerNotice holds the latest [Transport.Notify] payload that arrived while noticePinned kept it from replacing
+	// nextNotice.
 	newerNotice notice
 	// noticePinned keeps a new notice from replacing nextNotice. A notice is sent only after all records that were
 	// queued before it, so each replacement moves it to the back of the queue. Without pinning, a busy connection might
@@ -47,11 +48,12 @@ type outbox struct {
 	idle, closed  bool
 }
 
-// notice is an unsent payload of [Transport.Notify]. It becomes due once all records that were queued before it have
-// left the queue.
+// notice is an unsent payload of [Transport.Notify]. It may be sent once everything that was queued before it has left
+// the outbox.
 type notice struct {
 	payload []byte
-	// after is the value of outbox.numTaken at which the notice becomes due.
+	// after is the number of records that were ever queued before this notice. The notice may be sent once
+	// outbox.numTaken reaches this number.
 	after uint64
 	there bool
 }
@@ -120,8 +122,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. A recordCancel is exempt from both limits, and a recordFailure is exempt from
-	// maxBytes. This is safe because such records are few and small.
+	// An empty queue accepts any record. A recordCancel is exempt from maxMessages and maxBytes, and a recordFailure is
+	// exempt from maxBytes. This is safe because such records are few and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -154,8 +156,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a notice after all queued records. It replaces an earlier unsent notice, unless that notice is pinned
-// (see outbox.noticePinned).
+// notify queues the payload of [Transport.Notify] behind everything else in the outbox. It replaces an earlier unsent
+// payload, unless o.noticePinned protects that payload.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -242,16 +244,17 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing remains to be sent. No [notice] is waiting either: with an empty queue all notices are due, so
-		// takeNoticeLocked has removed them.
+		// Nothing remains to be sent. No payload of [Transport.Notify] is waiting either: it waits only for the records
+		// queued before it, so takeNoticeLocked has removed it.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that is due. A notice is due once all records queued before
-// it have been taken. If none is due, takeNoticeLocked returns false, and sets noticePinned if a notice is waiting.
+// takeNoticeLocked removes and returns the newest [notice] (a payload of [Transport.Notify]) that is due. A notice is
+// due once all records queued before it have left the queue. If none is due, takeNoticeLocked returns false, and pins
+// any waiting notice so that a newer one cannot replace it.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:
@@ -268,8 +271,8 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	}
 }
 
-// close stops the writer. It returns the number of raft messages that were still queued, and the newest notice that was
-// not sent.
+// close stops the writer goroutine. It returns the number of raft messages that were still queued, and the newest
+// unsent payload of [Transport.Notify].
 func (o *outbox) close() (lost int, unsent notice) {
 	o.mu.Lock()
 	if o.closed {

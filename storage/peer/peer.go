@@ -109,7 +109,7 @@ func (p *peer) setURLs(urls []string) {
 	p.kick()
 }
 
-// kick shortens the current pause between attempts to connect.
+// kick ends the current pause between connection attempts early, but not before Config.RedialMin has passed.
 func (p *peer) kick() {
 	select {
 	case p.kicks <- struct{}{}:
@@ -131,11 +131,11 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
+		// broken is set when a connection to the peer breaks. It is cleared when Handler.Lost reports the peer as down.
 		broken bool
-		// graceDeadline delays Handler.Lost after a callback connection (callback.go) breaks, so that the peer has time
-		// to dial us again. A callback means that we could not dial the peer even while it was up. So a refused
-		// connection does not prove that the peer is down.
+		// graceDeadline is the earliest time at which the peer may be reported as down (Handler.Lost). It is set when a
+		// connection that the peer dialed at our request breaks (see callback.go), to give the peer time to dial again.
+		// We could not dial such a peer even while it was up, so a refused dial does not prove that it is down.
 		graceDeadline time.Time
 	)
 	for {
@@ -180,8 +180,8 @@ func (p *peer) sleep(d time.Duration) bool {
 	case <-p.kicks:
 	default:
 	}
-	// Always wait for the minimum pause. Each failed connection may trigger peer.kick, so ending the pause at once
-	// could cause a tight redial loop.
+	// Always wait for the minimum pause, even after a request to redial early (peer.kick). Each failed connection may
+	// trigger such a request, which could otherwise cause a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()
@@ -232,7 +232,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	return nil, allRefused
 }
 
-// routes returns the member's URLs, beginning with the one in use.
+// routes returns the other member's peer URLs, beginning with the URL of the current connection.
 func (p *peer) routes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

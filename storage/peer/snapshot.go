@@ -105,11 +105,11 @@ func sendingFailed(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
 }
 
-// dialForSnapshot opens a connection for a snapshot, by dialing or by asking for a callback.
+// dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the current connection to the peer is a [callback], dialing probably fails. In that case, ask for a callback
-	// first.
+	// If the peer dialed the current connection at this member's request (a [callback]), dialing the peer probably
+	// fails. In that case, first ask the peer to dial again.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {

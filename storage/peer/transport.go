@@ -50,8 +50,8 @@ type Handler interface {
 	// Lost is called once when a member's process is gone: the connection has broken, and nothing listens at the
 	// member's URLs.
 	Lost(member uint64)
-	// Refused is called each time a member refuses a connection. The error is ErrClusterMismatch, or comes from that
-	// member's Admit. Errors from Admit arrive as a *RemoteError or ErrBusy.
+	// Refused is called each time another member refuses this member's connection. err is ErrClusterMismatch, or comes
+	// from the other member's Handler.Admit. An error from Admit arrives as a *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -60,8 +60,8 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState is a short description of the cluster's initial state. It is sent in the greeting that opens a
-	// connection to another member.
+	// FirstState briefly describes the data that the cluster started with, such as a restored backup. It is sent when
+	// connecting to another member, which checks it with AdmitFirstState.
 	FirstState string
 	// AdmitFirstState, if set, checks the description of the cluster's initial state that a connecting member sends
 	// (see FirstState). It is not called if the description is empty. If it returns an error, the member is refused
@@ -186,7 +186,7 @@ type Transport struct {
 	// ctx ends when the Transport is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// background tracks the goroutines of peers.
+	// background tracks the goroutines that dial other members and run those connections.
 	background sync.WaitGroup
 	closed     sync.Once
 
@@ -284,8 +284,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A member without any peers is still joining the cluster. It need not add the unknown peer, because it will soon
-	// learn the URLs of all peers.
+	// If this member has no peers at all, it is still joining the cluster. It need not add peer id, because it will
+	// soon learn the URLs of all peers.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

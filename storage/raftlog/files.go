@@ -33,13 +33,13 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the last index of the log before this change.
+	// Before is the log's last index before this Change is written.
 	Before uint64
 }
 
 // Stored is the state of a group's log, without its entries.
 type Stored struct {
-	// Begins is the position just before the first entry of the log.
+	// Begins holds the raft index and term just before the log's first entry.
 	Begins    Position
 	HardState []byte
 }
@@ -172,7 +172,7 @@ func (f *Files) Close() error {
 	return err
 }
 
-// Written returns how many bytes were written.
+// Written returns the number of bytes written to the log files since they were opened.
 func (f *Files) Written() int64 { return f.bytesWritten.Load() }
 
 // Size returns the total size of the segments.
@@ -445,7 +445,7 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 }
 
-// applyRecord applies a written record to the state in memory.
+// applyRecord updates the groups' logs in memory with changes that were just written to the given segment file.
 func (f *Files) applyRecord(at *segment, changes []Change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

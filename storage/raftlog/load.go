@@ -91,7 +91,7 @@ func (f *Files) openForAppend(start, end int64) error {
 	return errors.Join(f.w.file.Sync(), engine.SyncDir(f.cfg.FS, f.cfg.Dir))
 }
 
-// firstNeeded returns the index in f.segments of the oldest segment that is needed.
+// firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
 	// The first record of each segment holds the number of the oldest segment that is still needed. Read that
 	// number from the newest segment that has a complete record.

@@ -70,7 +70,7 @@ func (w *recordWriter) hardState(row []byte) {
 	w.buf = append(w.buf, row...)
 }
 
-// entry adds an entry, and returns the offset of its item.
+// entry appends a raft entry to the current record, and returns the file offset at which its encoding starts.
 func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	offset = w.offset + int64(len(w.buf))
 	w.item(itemEntry, g)
@@ -125,12 +125,12 @@ type item struct {
 	kind     byte
 	group    mvcc.GroupID
 	position Position
-	// last is the position of the log's last entry. Only an itemState has it.
+	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
 	// from is the number of the oldest segment that is still needed. It is set only if kind is itemFrom.
 	from      uint64
 	hardState []byte
-	// entry is the location of an itemEntry.
+	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.
 	entry place
 }
 

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is how many segments back a short log must begin before it is copied to the new segment. Without
-	// copying, the log of an idle group would keep old segments from becoming obsolete.
+	// minCopyAge is an age, counted in segments (log files). A group's short log is copied to a new segment if its
+	// first entry is at least this old. Otherwise an idle group would keep old segments from becoming obsolete.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -85,7 +85,8 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	return s, nil
 }
 
-// writeStates writes the state of every log.
+// writeStates writes the number of the oldest segment that is still needed. For each group, it then writes the bounds
+// of the raft log and the HardState.
 func (f *Files) writeStates() {
 	f.mu.Lock()
 	from := f.segments[f.countObsolete()].number
@@ -177,7 +178,7 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 			return true
 		})
 		if err != nil {
-			continue // Do not copy this log. A later read of its entries reports the error.
+			continue // Do not copy this group's log to the new segment. A later read of its entries reports the error.
 		}
 		changes = append(changes, c)
 		left -= bytes

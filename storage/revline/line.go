@@ -18,8 +18,8 @@ type Sink interface {
 	// PublishBulk is like Publish, for one revision that deletes many keys at once. These keys are passed as spans, and
 	// have no entries in events. The sink can read their delete events from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored tells the sink that the closed revision has jumped to the given revision. The sink does not receive the
-	// events of the revisions that were skipped.
+	// Restored tells the sink to skip ahead: all groups have applied every change up to the given revision. The sink
+	// does not receive the events of the skipped revisions.
 	Restored(revision int64)
 }
 
@@ -29,14 +29,16 @@ type Config struct {
 	Groups []mvcc.GroupID
 	// Applied holds the position up to which each group has applied its log, in the order of Groups.
 	Applied []mvcc.Applied
-	// Closed is the value of [Line.Closed] that was stored before the member started.
+	// Closed is the initial value of [Line.Closed], read from disk. This member has applied every change up to that
+	// revision, in all groups.
 	Closed int64
-	// Sink may be nil.
+	// Sink receives the merged events of all groups. It may be nil.
 	Sink Sink
 	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for that
 	// revision are woken.
 	Advanced func()
-	// Tell, if set, is called on the sequencer when it has a new [Promise] to send to the other members.
+	// Tell, if set, is called on the sequencer when it has a new [Promise] to send to the other members. A Promise
+	// tells them how far to apply each group's log to have every change up to a revision.
 	Tell func()
 	// MaxHeldBytes limits the total size of the events that wait to be published. An event waits until its revision is
 	// closed, that is, until all groups have applied every change up to that revision. The revision with the most bytes
@@ -54,10 +56,10 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These fields hold the results of Present, Closed and Published. Writing l.present or l.closed requires mu.
-	// Writing l.published requires publishMu, or mu if there is no sink.
+	// These fields hold the revisions that [Line.Present], [Line.Closed] and [Line.Published] return. Writing l.present
+	// or l.closed requires mu. Writing l.published requires publishMu, or mu if Config.Sink is nil.
 	present, closed, published atomic.Int64
-	// forgotten counts how often buffered events were dropped.
+	// forgotten counts how often the events that wait to be published were dropped for exceeding Config.MaxHeldBytes.
 	forgotten atomic.Int64
 
 	// mu guards the fields below. It is taken before publishMu.
@@ -69,9 +71,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision marks the end of this member's last epoch: later sequencers hand out only greater revisions. It is 0
-	// during the epoch. When the epoch ends, it is set to the greatest applied revision. It rises if more of the
-	// epoch's revisions are applied afterwards.
+	// ownRevision is the greatest revision that was applied when this member's last epoch ended, or 0 during an epoch.
+	// It rises if more revisions of that epoch are applied afterwards. Later sequencers hand out only greater
+	// revisions.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
 	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
@@ -123,7 +125,7 @@ func New(cfg Config) *Line {
 	return l
 }
 
-// Present returns the greatest revision that may appear in a response.
+// Present returns this member's current revision, the greatest one that a response may report. It is at least Closed.
 func (l *Line) Present() int64 { return l.present.Load() }
 
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
@@ -170,7 +172,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		for i := range l.groups {
 			if l.groups[i].epoch != epoch {
-				// The sequencer of another epoch has taken over this group.
+				// This group is in another sequencer's epoch, so this epoch cannot begin.
 				return
 			}
 		}
@@ -182,7 +184,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		l.clearLocked() // Forget any revisions that Next handed out after the previous epoch ended.
+		// Forget any revisions that Line.Next assigned after this member's previous epoch as the sequencer ended.
+		l.clearLocked()
 	})
 	return ok
 }
@@ -221,8 +224,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// BeginMultiGroup sets the groups in which the revisions of multi-group requests count as not yet applied. The setting
-// covers both outstanding and subsequent requests.
+// BeginMultiGroup declares which groups the multi-group requests may change. Until SettleMultiGroup is called, the
+// revisions of these requests count as unapplied in those groups. This covers both outstanding and later requests.
 func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -288,14 +291,14 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: a later sequencer has taken over this group, so end this member's epoch before handling the batch. During
-		// its epoch, this member assumes that it knows every unapplied revision. But the batch may come from the later
-		// sequencer, whose unapplied revisions are unknown here.
+		// NB: the group has applied entries of a later epoch, so end this member's epoch before handling them. While
+		// this member is the sequencer, it assumes that it knows every unapplied revision. But it does not know the
+		// revisions that the later sequencer has handed out.
 		l.endLocked()
 	}
 	if fenced {
-		// The batch begins with a new sequencer's fence. After the fence, the group drops the entries of earlier
-		// epochs, so forget its outstanding revisions. The new sequencer may hand out the same revisions again.
+		// The batch begins with a new sequencer's fence, after which the group drops the entries of earlier epochs. So
+		// forget the revisions that were handed out to the group but not applied. The new sequencer may reuse them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -313,22 +316,23 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records that a revision from this member's epoch was applied after the epoch ended. The
-// member will still answer the request with that revision, so [Line.Present] must be raised to include it.
+// appliedAfterEpochLocked records that a revision was applied after the end of the epoch in which this member handed it
+// out. The write's response will still contain that revision. So this raises [Line.Present], the greatest revision
+// allowed in a response.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
 }
 
-// update calls the given function with mu held, and then calls settleAndUnlock.
+// update calls change with mu held. It then recomputes the closed revision, publishes events and wakes waiters.
 func (l *Line) update(change func()) {
 	l.mu.Lock()
 	change()
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes [Line.Closed], releases mu, publishes events and wakes waiters. out holds the changes that
-// l.groups[group] has just applied, if there are any.
+// settleAndUnlock recomputes the revision up to which all groups have applied every change ([Line.Closed]). It then
+// releases mu, publishes events and wakes waiters. out holds any changes that l.groups[group] has just applied.
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -336,7 +340,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // Raise l.present first, so that it is never below l.closed.
+		l.raisePresent(closed) // Raise [Line.Present] first, so that it is never below [Line.Closed].
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()
@@ -391,8 +395,8 @@ func (l *Line) publish(p publication) {
 	}
 }
 
-// ObserveRevision records a revision that the sequencer has reported, so that this member never responds with a lower
-// one.
+// ObserveRevision records that the sequencer has reached a revision, so that this member never reports a lower
+// current revision to clients.
 func (l *Line) ObserveRevision(revision int64) {
 	if revision <= l.present.Load() {
 		return
@@ -401,9 +405,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Leave l.present
-		// unchanged until it ends. Otherwise findClosedLocked, which relies on l.present during the epoch, would count
-		// unapplied revisions as closed.
+		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Until it ends, do
+		// not raise l.present, the greatest revision that responses may show. During the epoch, findClosedLocked relies
+		// on l.present, and would count unapplied revisions as closed.
 		return
 	}
 	l.raisePresent(revision)

@@ -16,12 +16,13 @@ type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
 	queuedBytes int
-	// maxBytes limits queuedBytes. The largest queued revision does not count against the limit, so that a
-	// revision of any size can be published.
+	// maxBytes limits the total size of the queued events. The events of one revision, the largest in bytes, do not
+	// count. So a revision of any size can be published.
 	maxBytes int
 	// last holds the revision of the most recently added event, and the size of that revision's events so far.
 	last heldRevision
-	// largest is the queued revision with the most bytes, if known.
+	// largest is the queued revision whose events take the most bytes. It is reset when those events leave the queues,
+	// so it can be an underestimate.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
@@ -86,7 +87,7 @@ func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []pu
 	return all, m.enforceLimit()
 }
 
-// add queues a group's next events. It does not enforce the size limit.
+// add queues a group's newly applied events. It does not enforce m.maxBytes.
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
 		if d.Rev.Main > m.missingRev {
@@ -107,7 +108,8 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold adds the size of a newly queued event to m.queuedBytes, and updates m.last and m.largest.
+// hold adds the size of a newly queued event to the total (m.queuedBytes) and to its revision's size (m.last). It
+// tracks the revision with the most bytes in m.largest.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.queuedBytes += n
@@ -119,16 +121,16 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// resetLargestUpTo clears m.largest if it is at or below the given revision. Call it after removing all events
-// up to that revision from the queues.
+// resetLargestUpTo forgets which queued revision has the most bytes (m.largest), if that revision is at or below the
+// given one. Call it after removing all events up to the given revision from the queues.
 func (m *merge) resetLargestUpTo(revision int64) {
 	if m.largest.revision <= revision {
 		m.largest = heldRevision{}
 	}
 }
 
-// enforceLimit empties the queues if they hold more than maxBytes, and reports whether it did. The revision with the
-// most bytes does not count against the limit.
+// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The revision with
+// the most bytes does not count against the limit.
 //
 // The caller should first take the events that are ready to be published, because enforceLimit drops them too.
 func (m *merge) enforceLimit() (dropped bool) {
@@ -149,13 +151,14 @@ func (m *merge) enforceLimit() (dropped bool) {
 	return true
 }
 
-// publication is one update for the sink. It carries the events up to its revision.
+// publication holds the data for one call to the [Sink]: the next events, up to publication.revision.
 type publication struct {
 	events []*mvccpb.Event
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, is the revision up to which events are missing.
+	// missingRev, if not 0, tells the sink to skip ahead to this revision. The skipped events are unavailable, because
+	// they were dropped or a group was restored from a snapshot.
 	missingRev int64
 }
 

@@ -20,8 +20,8 @@ type Promise struct {
 // to Promise.Indexes.
 const maxPromises = 64
 
-// Promise returns a [Promise] for the current closed revision and the groups' log indexes. It returns false if this
-// member is not the sequencer.
+// Promise returns the closed revision, and the log index that each group must apply to have every change up to that
+// revision. It returns false if this member is not the sequencer.
 func (l *Line) Promise() (Promise, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -35,7 +35,8 @@ func (l *Line) Promise() (Promise, bool) {
 	return p, true
 }
 
-// AddPromise records a promise from the sequencer.
+// AddPromise records a [Promise] from the sequencer. Once this member has applied the raft logs up to p.Indexes, it has
+// every change up to revision p.Closed.
 func (l *Line) AddPromise(p Promise) {
 	if len(p.Indexes) != len(l.groups) {
 		return

@@ -11,7 +11,7 @@ import (
 // ErrEpochEnded means that this member's epoch, its term as the sequencer, ended during the wait.
 var ErrEpochEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
 
-// Point specifies the state in which to serve a read.
+// Point specifies the revision of a read, and the log indexes that the groups must apply before the read is served.
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
@@ -139,8 +139,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Up to l.ownRevision, no later sequencer can have added a change. So this member has applied every change up to
-	// that revision, except those that are still outstanding.
+	// Later sequencers hand out only revisions above l.ownRevision. So up to there, the only changes that can be
+	// missing are this member's own unapplied ones, which outstandingLocked looks for.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

@@ -16,7 +16,7 @@ type Number struct {
 	N    int
 }
 
-// String returns the command-line form.
+// String formats n as on the command line, such as pods#5000.
 func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
 
 // Numbers holds one Number per resource, sorted by resource.

@@ -13,7 +13,7 @@ import (
 type Resources struct {
 	table *Table
 	names []string
-	// numbers[i] identifies the resource of the keys in [table.borders[i], table.borders[i+1]).
+	// numbers[i] is the index in names of the resource that has the keys in [table.borders[i], table.borders[i+1]).
 	numbers []int
 }
 
@@ -23,7 +23,7 @@ const (
 	OtherName = "other"
 )
 
-// Resources returns the table's resources.
+// Resources numbers the Kubernetes resources that t routes to groups other than core.
 func (t *Table) Resources() *Resources {
 	r := &Resources{table: t, names: []string{OtherName}, numbers: make([]int, len(t.borders))}
 	for i, border := range t.borders {
@@ -43,7 +43,7 @@ func (t *Table) Resources() *Resources {
 	return r
 }
 
-// Names returns the resources' names, indexed by number.
+// Names returns the resources' names, indexed by the number that [Resources.Of] returns.
 func (r *Resources) Names() []string { return slices.Clone(r.names) }
 
 // Of returns the number of the resource that a key belongs to. It does not

@@ -24,7 +24,7 @@ type Findings struct {
 	// FirstAbandoned holds the index of each replica's first abandoned entry, or 0 if none is found. No entry from that
 	// index on was ever committed.
 	FirstAbandoned []uint64
-	// NewestEpoch is the highest epoch in any state or log.
+	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
 	// MissingDecision is the ID of the first decision (a multi-group change) that core's log lacks, although another
 	// group has logged or applied its part. It is 0 if there is none.
@@ -32,8 +32,8 @@ type Findings struct {
 	// A decision's ID is its index in core's log. If MissingDecision is not 0, the local entries of core's log from
 	// that index on were never committed.
 	MissingDecision uint64
-	// Unverified is set if a decision in core's log might be abandoned, but FindAbandoned could not tell. The check
-	// needs revisions that another group has already compacted.
+	// Unverified is set if FindAbandoned could not tell whether a multi-group change in core's log is abandoned (was
+	// never committed). The check needs revisions that another group has already compacted.
 	Unverified bool
 }
 
@@ -81,34 +81,36 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's entries from index first on are abandoned. If a group has completed a decision with such an index, core's
-	// log lacks the real decision. The earlier checks can miss this case, because the real decision may have the same
-	// index and effects as the abandoned entry.
+	// Core's log entries from index first on were never committed. If another group has carried out a decision (a
+	// multi-group change) with such an index, core's log lacks the committed decision. The earlier checks can miss
+	// this, because the committed and the uncommitted entry may have the same index and effects.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
 	return s.Findings, nil
 }
 
-// survey holds the facts that FindAbandoned has collected from all replicas.
+// survey holds the evidence that FindAbandoned collects from the logs and states of one member's replicas.
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds the first unapplied write for each pair of group and epoch.
+	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Completions of
+	// multi-group changes do not count.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions of core's last applied decision (decisionID), for each group other than core.
+	// decision holds the revisions that the multi-group change decisionID creates in each group other than core.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps a revision to the ID of the committed multi-group change that created it. It has the revisions of
-	// core's last applied decision, and those of the unapplied completions.
+	// decidedBy maps a revision to the ID of the committed multi-group change that created it. It covers the last such
+	// change that core has applied, and those that another group has logged but not yet applied.
 	decidedBy map[int64]uint64
-	// lastCompleted is the highest decision ID for which any group has applied or logged a completion.
+	// lastCompleted is the highest ID of a multi-group change whose completion entry any group has applied or logged.
+	// The ID is the index of the change's decision entry in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the effects of each decision in core's log, by decision and group. It omits the decisions that are
-	// known to be committed.
+	// parts holds the effects of the multi-group changes in core's log, keyed by change and group. It omits the changes
+	// that are known to be committed.
 	parts map[partID]loggedPart
 }
 
@@ -118,14 +120,15 @@ type partID struct {
 	group    mvcc.GroupID
 }
 
-// loggedPart holds a decision's epoch, and its effects on one group.
+// loggedPart holds the effects of a multi-group change on one group, and the epoch of the core entry that decides the
+// change.
 type loggedPart struct {
 	epoch   uint64
 	effects []byte
 }
 
-// noteCoreEntry records an entry of core's log. A committed entry advances s.coreCommitted. An uncommitted decision is
-// added to s.parts.
+// noteCoreEntry records an unapplied entry of the core group's log. A committed entry advances s.coreCommitted. If an
+// uncommitted entry decides a multi-group change, its effects on the other groups are saved in s.parts.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -138,18 +141,21 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that a group's completion has no matching decision in core's log.
+// noteMismatch records that a group has logged or applied its part of the multi-group change id, but core's log has no
+// matching entry.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
 }
 
-// checkAppliedCompletion compares a group's last applied completion with the decision in core's log.
+// checkAppliedCompletion checks that core's log has the last multi-group change that a group has applied. A mismatch is
+// recorded in s.MissingDecision.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// A newer epoch may have logged a different decision at the same index, so compare the effects too.
+	// The group may have applied a different multi-group change, which a newer sequencer logged at the same index of
+	// core's log. So also check that the group has applied the expected effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -170,20 +176,22 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 	}
 }
 
-// loggedWrite is an unapplied entry that creates revisions.
+// loggedWrite is a raft log entry that creates revisions and has not been applied.
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed is the ID of the last multi-group change that precedes this entry in its group.
+	// completed is the ID of the last multi-group change that the group's log carries out before this write.
 	completed uint64
 	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
 	// change ([group.KindDecision]) has revisions in several groups.
 	byGroup map[mvcc.GroupID][]int64
-	// revisions holds all of the entry's revisions, sorted. It is not empty.
+	// revisions holds all revisions that this log entry creates, sorted. It is not empty.
 	revisions []int64
 }
 
-// readLog adds a replica's log to the survey. It returns the writes that are not known to be committed.
+// readLog records in s the facts from the unapplied entries of r's raft log. It returns the entries that create
+// revisions and are not known to be committed, except for completions of multi-group changes.
+//
 // REQUIRES: core's log is read first.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
@@ -234,13 +242,14 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether the survey proves that w was never committed (docs/protocol.md, 8).
+// isAbandoned reports whether the member's replicas prove that the log entry w was never committed (docs/protocol.md,
+// section 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// A new epoch first completes all committed changes, and then hands out higher revisions. So w was not committed if
-	// a newer epoch has logged a write that either:
+	// A new epoch first completes all committed multi-group changes, and then hands out higher revisions. So the log
+	// entry w was not committed if a newer epoch has logged a write that either:
 	//   - has a revision at or below w's highest revision, or
-	//   - is in another group that w changes, and is not preceded by that group's part of w.
+	//   - is in another group that w changes, and is not preceded there by the completion of w.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index
@@ -248,13 +257,14 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 			return true, nil
 		}
 	}
-	// A group applies revisions in increasing order. If w precedes its group's part of core's last decision, all of w's
-	// revisions must be lower than that part's. If they are not, w was never committed.
+	// A group applies revisions in increasing order. due holds the revisions that core's last applied multi-group
+	// change has in w's group. If w precedes that change in the group's log, all of w's revisions must be lower than
+	// those. If they are not, w was never committed.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
-	// Revisions are unique. So w was not committed if a committed decision has one of w's revisions, unless w is that
-	// decision. A decision's ID is its index in core's log.
+	// Revisions are unique. So entry w was not committed if a committed multi-group change has one of w's revisions.
+	// The exception is that w itself is the change's decision: the entry at index id of core's log.
 	for _, revision := range w.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (w.group != mvcc.CoreGroup || id != w.index) {
 			return true, nil
@@ -268,16 +278,18 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	return false, nil
 }
 
-// conflictsWith reports whether another group has applied changes that would be impossible if w were committed.
+// conflictsWith reports whether the changes applied to a group's store prove that the log entry w was not committed.
 func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool, error) {
 	applied := other.Applied()
 	part, isPart := w.byGroup[other.Group()]
 	switch {
-	case applied.Epoch <= w.epoch: // Only a newer epoch reuses revisions.
+	case applied.Epoch <= w.epoch: // No conflict: only a later sequencer could have reused w's revisions.
 		return false, nil
-	case isPart && applied.Completed >= w.index: // The group may have applied its part of w.
+	case isPart && applied.Completed >= w.index:
+		// The other group may have applied its part of the multi-group write w.
 		return false, nil
-	case len(part) > 0 && applied.Revision >= part[0]: // The group has skipped its part of w.
+	case len(part) > 0 && applied.Revision >= part[0]:
+		// The group has reached the first revision that w has for it, without applying w.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

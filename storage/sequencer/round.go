@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Limits on the queue and on one round of multi-group requests.
+// Limits on multi-group requests: how many may be queued, and how large a batch of them (a [round]) may be.
 const (
 	maxQueued     = 5000
 	maxRound      = 512
@@ -48,7 +48,7 @@ func (c *call) fail(err error) {
 // group on hold evaluates no other requests.
 type round struct {
 	epoch uint64
-	// groups is the set of raft groups that are still on hold for the round.
+	// groups is the set of raft groups that this round still keeps from evaluating other requests.
 	groups mvcc.GroupSet
 	// calls holds the unanswered calls.
 	calls []*call
@@ -58,14 +58,15 @@ type round struct {
 	// coreEffects holds the round's effects on the core group. It is used only if the round is committed as a
 	// [group.KindDecision] entry.
 	coreEffects []byte
-	// encodedEffects is otherEffects, encoded for core's log.
+	// encodedEffects holds the effects on the groups other than core (otherEffects), encoded for core's raft log.
 	encodedEffects []byte
-	// otherEffects holds the round's effects on the groups other than core.
+	// otherEffects holds the effects of the round's requests on all groups except core.
 	otherEffects []evaluate.GroupEffects
 	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
-	// startTime is when the round began to put its groups on hold. It is zero if Config.Clock is nil.
+	// startTime is when this batch of multi-group requests began to block other requests to its groups. It is zero if
+	// Config.Clock is nil.
 	startTime time.Time
 	// pause is the Sequencer.Pause call that this round serves, or nil. A round for Pause holds all groups until the
 	// caller resumes them or the epoch ends.
@@ -181,12 +182,12 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	}
 }
 
-// evaluateLocked starts to evaluate the round's requests. It is called once all of the round's groups are on hold (see
-// [group.Group.Hold]).
+// evaluateLocked starts to evaluate a batch of multi-group requests. It is called once all the groups that they touch
+// have paused their own evaluation (see [group.Group.Hold]).
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
-		rd.calls = nil // The groups stay held until Pause's caller calls resume.
+		rd.calls = nil // Evaluation stays paused in all groups until the caller of Pause resumes it.
 		return
 	}
 	s.cfg.Line.BeginMultiGroup(rd.groups)
@@ -214,7 +215,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		}
 		o := s.evaluateCall(rd, c)
 		if errors.Is(o.err, evaluate.ErrDrain) {
-			break // The call depends on changes that are not applied yet, so it waits for the next round.
+			break // The request depends on unapplied changes. Leave it for the next batch.
 		}
 		done = append(done, o)
 	}
@@ -247,7 +248,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	for i, o := range done {
 		rd.calls[i].res, rd.calls[i].err = o.res, o.err
 	}
-	// The calls that were not evaluated go into the next round.
+	// Put the requests that were not evaluated back at the front of the queue, for the next [round].
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
 	rd.effects, rd.coreEffects, rd.otherEffects, rd.encodedEffects = effects, coreEffects, otherEffects, encoded
@@ -336,13 +337,14 @@ func (s *Sequencer) decideLocked(rd *round) {
 // next round still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Core has applied its part of the round. Tell the [revline.Line] that the round's revisions are now outstanding
-	// only in the other groups.
+	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that only the other groups have
+	// yet to apply their revisions.
 	s.cfg.Line.BeginMultiGroup(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
 
-// finishLocked ends a round whose changes are applied in all its groups.
+// finishLocked answers a batch of multi-group requests and releases its groups. Call it once all these groups have
+// applied the changes.
 func (s *Sequencer) finishLocked(rd *round) {
 	s.cfg.Line.SettleMultiGroup()
 	rd.mark(tracing.Applied)
@@ -375,8 +377,8 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-// LastDecision returns the ID of the last decision in core's state, and the other groups that have a part in it. The ID
-// is 0 if there has been no decision.
+// LastDecision returns the ID of the last multi-group change that the core group has decided and applied. It also
+// returns the other groups that the change affects. The ID is 0 if there has been no such change.
 func LastDecision(core *mvcc.Store) (id uint64, groups []mvcc.GroupID, _ error) {
 	id, others, err := core.Decision()
 	if err != nil {

@@ -54,7 +54,7 @@ type Sequencer struct {
 	begun bool
 	// fenced is the set of groups that have applied the epoch's fence.
 	fenced mvcc.GroupSet
-	// completed[i] is the ID of the last multi-group change that groups[i] completed before it applied the epoch's
+	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch's first entry, the
 	// fence (see [Sequencer.Fenced]).
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
@@ -64,8 +64,8 @@ type Sequencer struct {
 	completionsProposed bool
 	queue               []*call
 	round               *round
-	// evaluating is set while Config.MultiGroup evaluates a batch of requests (a [round]). The batch may have started
-	// in an earlier epoch.
+	// evaluating is set while a batch of multi-group requests (a [round]) is being evaluated. The batch may have
+	// started in an earlier epoch.
 	evaluating bool
 
 	counts counts
@@ -197,7 +197,8 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		return // The epoch has ended. A later call to s.Fenced will report the new epoch.
+		// The epoch has already ended. The sequencer learns of the new epoch when a group applies its fence (s.Fenced).
+		return
 	}
 	s.begun = true
 	s.counts.begun.Add(1)

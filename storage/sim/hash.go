@@ -54,8 +54,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision. Also skip a compacted change, unless it is its key's current
-		// version at the anchor revision (see above).
+		// Skip the changes after the requested revision. Also skip a compacted change, unless m.at finds it as the
+		// key's version at the revision chosen above (anchor).
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

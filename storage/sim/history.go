@@ -94,7 +94,7 @@ type History struct {
 // traceLines is the number of steps that a failure prints.
 const traceLines = 40
 
-// NewHistory prepares a history with the defaults.
+// NewHistory returns a [History], a random test of target against the model, with the default settings.
 func NewHistory(seed uint64, target Target) *History {
 	return &History{
 		Target:    target,
@@ -105,8 +105,7 @@ func NewHistory(seed uint64, target Target) *History {
 	}
 }
 
-// NewHistoryFrom prepares a history that draws its requests from src, such as
-// the bytes of a fuzzer.
+// NewHistoryFrom is like [NewHistory], but takes its randomness from src, such as a fuzzer's input.
 func NewHistoryFrom(src rand.Source, target Target) *History {
 	h := NewHistory(0, target)
 	h.Generator = newGenerator(src)

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the sentinel of etcd's API that err wraps. It returns nil for any other error, such as a disk
-// failure.
+// Semantic returns the sentinel error that err wraps, if etcd's API defines that error, such as mvcc.ErrCompacted. It
+// returns nil for any other error, such as a disk failure.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -267,7 +267,8 @@ func (m *Model) holds(c evaluate.Compare) bool {
 	return true
 }
 
-// check validates a step and its nested steps, before any is executed.
+// check validates an operation and, for a transaction, the operations of its chosen branch. It runs before any of them
+// is executed.
 func (m *Model) check(s step) error {
 	switch op := s.op.(type) {
 	case *evaluate.Range:

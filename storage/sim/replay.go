@@ -80,7 +80,8 @@ func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the store's last revision, or 0 for no limit. Calls that belong to a later revision are ignored.
+	// UpTo is the store's last revision, or 0 for no limit. The replay stops there, and ignores calls that it would
+	// place at a later revision.
 	UpTo int64
 	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
 	// accounts for. Witness may be nil if there are no such revisions.
@@ -98,11 +99,12 @@ type Replay struct {
 	// changed maps a revision to the acknowledged call that created it.
 	changed map[int64]*Call
 	bounds  bounds
-	// gap is set once the replay has skipped a revision that was lost in the crash.
+	// gap is set once the replay has skipped a revision that the store lost when it crashed.
 	gap bool
 	// compacted lists the compactions so far, oldest first.
 	compacted []compaction
-	// unansweredCompact is the unanswered call that compacted the store at r.Compacted, or nil.
+	// unansweredCompact is the Compact call for revision r.Compacted, if that call got no response. Otherwise it is
+	// nil.
 	unansweredCompact *Call
 }
 
@@ -142,7 +144,7 @@ func (r *Replay) Run() error {
 	return r.rest()
 }
 
-// sort distributes the calls to r.queues, and records in r.changed which call created each revision.
+// sort appends each call to its worker's queue in r.queues. It records in r.changed which call created each revision.
 func (r *Replay) sort() error {
 	r.changed = map[int64]*Call{}
 	for _, c := range r.Calls {
@@ -239,12 +241,12 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// sawRevision[w] is set if worker w's first queued call returned this revision.
+	// sawRevision[w] is set if worker w's first queued call returned the revision that may be lost.
 	sawRevision := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		sawRevision[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
 		if sawRevision[w] && q[0].End <= r.Crash {
-			return false, nil // The revision was acknowledged, so it cannot count as lost.
+			return false, nil // A call returned this revision before the crash, so the crash must not have lost it.
 		}
 	}
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
@@ -296,8 +298,9 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no unanswered call produces the store's events at revision %d:\n%s", revision, want)
 }
 
-// place checks the queued calls that could have run at the model's current revision, and removes them from the queues.
-// It goes through each worker's calls in order, and stops at the first call that may belong to a later revision.
+// place checks recorded calls against the model, and removes them from their workers' queues. It takes the calls that
+// could have run at the model's current revision. In each queue, it stops at the first call that may belong to a
+// later revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -374,7 +377,8 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest returns an error if a call with a known outcome is still queued. Such a call fits nowhere in the history.
+// rest returns an error if a call with a known outcome has not been replayed. Such a call fits nowhere in the serial
+// order of calls.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {

@@ -27,7 +27,7 @@ const (
 	lockRefresh = 15 * time.Second
 	// lockTrust is how long the holder considers its lock valid after writing it.
 	lockTrust = time.Minute
-	// removeLimit is the time limit for a call of Remove.
+	// removeLimit is the timeout of [Bucket.Remove], which deletes objects from the bucket.
 	removeLimit = time.Minute
 	// lockLife is how long other processes consider a lock valid after it was written.
 	lockLife = 3 * time.Minute
@@ -87,7 +87,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
 	if err := l.Err(); err != nil {
-		return err // The lock is lost. Renewing it would only block other processes.
+		return err // The lock has expired. Rewriting its object would needlessly block other processes.
 	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err

@@ -29,7 +29,7 @@ const (
 	kindMirror          = 10
 )
 
-// Flags of a range.
+// Flags of an encoded Range request.
 const (
 	rangeKeysOnly = 1 << iota
 	rangeCountOnly
@@ -54,7 +54,7 @@ const (
 	deleteFlags  = 1<<iota - 1
 )
 
-// Flags of a record.
+// Flags of each write in an evaluate.Records request. A write without recordSet has a nil value.
 const (
 	recordSet   = 1 << iota
 	recordFlags = 1<<iota - 1
