@@ -68,7 +68,7 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// serveList answers a list, and takes ownership of v.
+// serveList runs handler for an admitted list request. It takes ownership of v, which holds the request's seats.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -90,7 +90,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if mayBeLong {
 		ctx = evaluate.WithMaxAnswer(ctx, maxInMemoryBytes)
 	}
-	// First try to build the answer in memory. Skip the attempt if earlier lists suggest that it will not fit.
+	// First try to build the answer in memory. Skip the attempt if the sizes of earlier lists suggest that it will
+	// exceed maxInMemoryBytes.
 	var resp any
 	err := errAnswerTooLong
 	if !mayBeLong || v.EstimatedBytes(list) <= maxInMemoryBytes {
@@ -110,8 +111,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the list still holds its processor. If gRPC encoded it later, that work would
-	// escape the CPU limit for wide lists (see cpuShare).
+	// Encode the answer here, while the list still counts against the CPU limit for large lists (see cpuShare). If gRPC
+	// encoded it later, that work would escape the limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
@@ -136,11 +137,12 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a wide list request holds a processor, that is, permission to use a CPU. Wide lists share
-// half of the CPUs (see [admission.Visit.AcquireProcessor]).
+// cpuShare tracks whether a list request holds permission to use a CPU. Only wide lists, which take more than one
+// admission seat, need this permission. They share half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list holds no processor. Only a wide list ever takes one.
+	// noProcessor is set while the list request has no permission to use a CPU. Only a list that takes more than one
+	// seat needs that permission.
 	noProcessor bool
 }
 
@@ -164,11 +166,11 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 	return err
 }
 
-// waitForProcessor blocks until a wide list request may use the CPU. Only a limited number of wide lists run at once
-// (see [admission.Visit.AcquireProcessor]).
+// waitForProcessor blocks until a wide list (one that takes several admission seats) may use the CPU. Only a limited
+// number of wide lists run at once (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list first waits for a quorum (ReadIndex), and only then takes a processor. Otherwise, during a
-	// loss of quorum, such lists would hold all the processors for wide lists, and block serializable lists.
+	// A linearizable list calls ReadIndex before AcquireProcessor. Otherwise, during a loss of quorum, such lists would
+	// hold all of AcquireProcessor's slots while they wait, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
@@ -179,7 +181,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		v.ReleaseProcessor() // The leader was lost meanwhile, so wait for the quorum again.
+		v.ReleaseProcessor() // The leader was lost while waiting for the processor, so repeat ReadIndex.
 	}
 }
 

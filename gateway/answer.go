@@ -49,7 +49,7 @@ func (a *deleteAnswer) fill(res *evaluate.Result) *pb.DeleteRangeResponse {
 type txnAnswer struct {
 	resp   pb.TxnResponse
 	header pb.ResponseHeader
-	// ops and opPtrs save allocations for a transaction with one operation.
+	// ops and opPtrs back resp.Responses if the transaction ran only one operation. This saves allocations.
 	ops    [1]pb.ResponseOp
 	opPtrs [1]*pb.ResponseOp
 }

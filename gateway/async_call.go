@@ -35,7 +35,8 @@ type asyncCall struct {
 	call     *transport.Call
 	// authVersion is the version of the auth table that authorized the write.
 	authVersion member.TableVersion
-	// visit holds the call's seat in the [admission.Limiter]. It is empty while the call is queued.
+	// visit holds the call's seat: its share of the concurrency limits in [admission.Limiter]. It is empty while the
+	// call is queued.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
@@ -44,7 +45,7 @@ type asyncCall struct {
 	// settled is set when a proposed write finishes or is abandoned. Whichever goroutine sets it first must answer
 	// the call.
 	settled atomic.Bool
-	// put stores the request if the call is a Put. This saves an allocation.
+	// put holds the decoded request if the call is a Put. Keeping it in this struct saves an allocation.
 	put pb.PutRequest
 }
 
@@ -167,7 +168,7 @@ func (c *asyncCall) handle() (resp any, err error) {
 	return resp, err
 }
 
-// finishBlocking runs the handler and answers. It needs a goroutine of its own.
+// finishBlocking executes the request and sends the response. It may block, so it needs a goroutine of its own.
 func (c *asyncCall) finishBlocking() { c.answerNow(c.handle()) }
 
 // answerNow answers the call immediately, outside any batch.

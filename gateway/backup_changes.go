@@ -35,7 +35,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 
-// source returns a Head that identifies this member as the source of the changes.
+// source describes this member to a backup client: its IDs, name, product version and active alarms.
 func (s *backupServer) source() *backuppb.Head {
 	self := s.store.Status()
 	head := &backuppb.Head{ClusterId: self.ClusterID, MemberId: self.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}

@@ -14,7 +14,7 @@ import (
 // encoded in chunks, so it needs no large buffer. Each chunk is freed as soon as it is sent.
 
 const (
-	// listChunk is the size of a chunk.
+	// listChunk is the size of the buffers into which a list response is encoded.
 	listChunk = 64 << 10
 	// Values of at least minAliasBytes are passed to gRPC without a copy. This lets all readers of a cached list share
 	// its large values.
@@ -95,13 +95,13 @@ type listWriter struct {
 	b     []byte
 	// aliases holds the values that were not copied into b. flush inserts them into the output.
 	aliases []alias
-	// bytesLeft counts the bytes of the message that have not been flushed yet.
+	// bytesLeft is the number of bytes of the response that flush has not added to w.out yet.
 	bytesLeft int
 }
 
-// An alias refers to a large value that is passed to gRPC as is, instead of being copied into a chunk.
+// An alias refers to a large value that is passed to gRPC as is, instead of being copied into listWriter's buffer.
 type alias struct {
-	// offset is the position in the current chunk at which the value is inserted.
+	// offset is the position in the output buffer (listWriter.b) at which alias.value is inserted.
 	offset int
 	value  []byte
 }

@@ -38,7 +38,7 @@ func (s *Server) initHTTP() {
 		Profiling: cfg.Profiling,
 	}
 
-	// The client ports serve the same pages as etcd does.
+	// The client ports serve the same HTTP endpoints as etcd's, such as /version and /metrics.
 	s.clientPages = pages.NewMux(etcd)
 	checker.Install(s.clientPages)
 	if !cfg.DisableJSON {

@@ -53,7 +53,7 @@ func (p *listPart) grow(n int) {
 	p.buffer, p.b = buffer, b
 }
 
-// take returns the written bytes and empties the part. It returns nil if the part has no buffer.
+// take returns the encoded keys and values, and empties p. It returns nil if p has no buffer.
 func (p *listPart) take() mem.Buffer {
 	var b mem.Buffer
 	if p.buffer != nil {
@@ -64,21 +64,21 @@ func (p *listPart) take() mem.Buffer {
 	return b
 }
 
-// drop frees the written bytes.
+// drop empties p and returns its buffer to the pool.
 func (p *listPart) drop() {
 	if b := p.take(); b != nil {
 		b.Free()
 	}
 }
 
-// listEnd holds the fields of a RangeResponse other than keys and values.
+// listEnd holds the Header, More and Count fields of a RangeResponse.
 type listEnd struct {
 	header *pb.ResponseHeader // may be nil
 	more   bool
 	count  int64
 }
 
-// appendPrefix appends the fields that precede the keys.
+// appendPrefix appends the part of a RangeResponse that precedes the key-value pairs: the header.
 func (e *listEnd) appendPrefix(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
 // appendSuffix appends the fields that follow the keys.

@@ -59,12 +59,13 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if padding would make the list larger than grpcDefaultLimit, although the list itself might fit.
-	// longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
+	// padded is set if the list might fit in grpcDefaultLimit, but exceeds it once padded to its estimated length (see
+	// [appendPadding]). longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
 	padded bool
 }
 
-// longListSender answers ranges with longLists.
+// longListSender answers large Range requests. It sends each answer while still reading it from the store (see
+// [longList]).
 type longListSender struct {
 	*serviceBase
 	codec  *codec
@@ -129,7 +130,7 @@ func (l *longList) take(kv *mvccpb.KeyValue) error {
 	return nil
 }
 
-// send sends the current part, once the client has taken the previous one.
+// send sends the buffered part of the list. It first waits until nearly all earlier parts have been sent.
 func (l *longList) send() error {
 	l.keys, l.bytes = l.keys+l.part.keys, l.bytes+l.part.bytes
 	b := l.part.take()

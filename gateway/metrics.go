@@ -307,7 +307,7 @@ func firstKeyOf(op *pb.RequestOp) []byte {
 	case *pb.RequestOp_RequestDeleteRange:
 		return u.RequestDeleteRange.GetKey()
 	}
-	return nil // Nested transactions are not searched.
+	return nil // Ignore the keys of a nested transaction.
 }
 
 func (m *methodMetrics) finish(code codes.Code) {

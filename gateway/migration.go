@@ -61,8 +61,9 @@ type migration struct {
 	Name      string `json:"name"`
 	// Base is the compacted revision of the migration's first snapshot.
 	//
-	// Base must not change during a migration. Older versions of "pebbledash migrate" cannot fill a gap (see GapEnd),
-	// and they detect one by comparing Base with the compacted revision of their own snapshot.
+	// Base must not change during a migration. Older versions of "pebbledash migrate" compare it with the compacted
+	// revision of their own snapshot. This is how they detect that the source has compacted uncopied revisions, a gap
+	// that they cannot fill (see GapEnd).
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// compacted before they were copied. Versions below GapEnd may be missing.
@@ -74,7 +75,8 @@ type migration struct {
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// migrations holds the rows of member.MirrorTable at one version of that table.
+// migrations holds the state of migrations into this cluster. It is decoded from one version of the table
+// [member.MirrorTable].
 type migrations struct {
 	version int64
 	// running is the migration in progress, or nil.

@@ -94,8 +94,8 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// takeOver continues a batch that has exceeded readDelayLimit. It sends the finished answers and runs the remaining
-// reads.
+// takeOver runs on a timer's goroutine once the batch has taken longer than readDelayLimit. It sends the finished
+// answers and runs the remaining reads.
 func (b *readBatch) takeOver() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

@@ -46,7 +46,8 @@ func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRe
 		return nil, toGRPC(err)
 	}
 	if s.users.PredatesUsers(by) {
-		// The first users or roles were created during this request, so its permission check is out of date.
+		// The caller's permissions were checked while no users or roles existed. Some exist now, so the check is out of
+		// date.
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
 	return found, nil

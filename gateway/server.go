@@ -50,7 +50,7 @@ type Server struct {
 	health   *health.Server
 	// http serves clientPages on the client ports. Its requests must pass the access policy.
 	http *http.Server
-	// ops serves opsPages on the metrics listeners.
+	// ops is the HTTP server of the metrics listeners. opsPages routes its requests.
 	ops                   *http.Server
 	clientPages, opsPages *pages.Mux
 	access                *httpaccess.Policy
@@ -202,7 +202,8 @@ func (s *Server) serveGRPC(l net.Listener) error {
 	return err
 }
 
-// ServeOps serves the pages of [Server.Ops] on l, which may be a TLS listener. It returns nil when the server stops.
+// ServeOps serves the HTTP pages of a metrics listener (see [Server.Ops]) on l, which may be a TLS listener. It returns
+// nil when the server stops.
 func (s *Server) ServeOps(l net.Listener) error {
 	err := s.ops.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {

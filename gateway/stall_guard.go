@@ -61,7 +61,7 @@ func (m *stallMonitor) count(method string) {
 type stallGuard struct {
 	monitor *stallMonitor
 	method  string
-	// left is how much longer the call may wait.
+	// left is how much longer the call may wait for its client to read or send.
 	left time.Duration
 	// stopping is closed when the server stops, which aborts the wait. It is nil if the call is allowed to finish
 	// during a graceful stop.
@@ -72,7 +72,7 @@ func (m *stallMonitor) newGuard(method string) stallGuard {
 	return stallGuard{monitor: m, method: method, left: maxStall}
 }
 
-// guardedStream is a stream with a stallGuard.
+// guardedStream is a gRPC stream whose call is ended if it waits too long for its client.
 type guardedStream struct {
 	grpc.ServerStream
 	stallGuard
@@ -99,7 +99,7 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait runs fn, which blocks until the client reads or sends. It returns an error if fn takes too long.
+// wait runs fn, which blocks until the client reads or sends. It returns errStalled if fn takes longer than g.left.
 func (g *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
 	start := g.monitor.clock.Now()
@@ -127,7 +127,7 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns a call's new time budget after the client has read a message.
+// nextStallBudget returns how much longer a call may wait for its client, after the client has read a message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }

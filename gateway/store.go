@@ -88,7 +88,8 @@ type Store interface {
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// LinearizableRecords is like Records, but linearizable.
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
-	// WriteRecords changes a table if it still has the given version. Otherwise it returns evaluate.ErrRecordsChanged.
+	// WriteRecords changes a table of cluster data, such as users or alarms, and returns the table's new version. If
+	// the table no longer has the given version, it returns evaluate.ErrRecordsChanged.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	// Bytes returns the size of all key versions that compaction has not freed.
 	Bytes() int64

@@ -103,8 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// These fields list the steps at which the span may start and end. Each list is in order of preference: the span
-	// uses the first listed step that the call has reached.
+	// from lists the points on a request's path at which the span may start, and to lists those at which it may end.
+	// The span uses the first point in each list that the call has reached.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

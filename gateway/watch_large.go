@@ -227,7 +227,7 @@ func (ws *watchStream) sendAssembled(
 	return 0, ws.sendAndWait(ctx, r)
 }
 
-// sendAndWait sends r and returns when the client has read it.
+// sendAndWait sends r, and waits until gRPC has freed all of r's buffers. A client that stops reading delays this.
 func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
 	left := len(r.parts)
 	r.taken = make(chan struct{}, left)

@@ -25,16 +25,17 @@ import (
 
 // resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
-	// prefix is Config.Prefix.
+	// prefix is kube-apiserver's --etcd-prefix.
 	prefix route.Prefix
 	// mu guards byRoot. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	byRoot map[string]map[*watch]*watchStream
 }
 
-// watchProgress is the progress state of a watch in resourceWatches.
+// watchProgress tracks the progress notifications that kube-apiserver awaits on a watch of a whole resource.
 type watchProgress struct {
-	// root is the root key of the watched resource. It is "" if the watch is not in resourceWatches.
+	// root is the path of the watched resource without the trailing slash, such as /registry/pods. It is "" if the
+	// watch is not registered in resourceWatches.
 	root string
 	// wantedRev is the highest revision that kube-apiserver is waiting for.
 	wantedRev atomic.Int64
@@ -80,7 +81,8 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	}
 }
 
-// raiseWantedRev raises p.wantedRev to revision. It reports whether a new notification is now due.
+// raiseWantedRev raises p.wantedRev to revision, unless that revision is already wanted or reported to the client. It
+// reports whether it did. If so, the watch owes the client a progress notification.
 func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
 		before := p.wantedRev.Load()
@@ -133,8 +135,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	}
 	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
 	for w := range ws.progressWatches {
-		// Up to two notifications may be due: one for an earlier read (awaitedRev), and one for the newest read
-		// (wantedRev). Each call of pushProgressOf sends at most one.
+		// Up to two progress notifications may be due: one that is pending from earlier (awaitedRev), and one for the
+		// newest revision that kube-apiserver waits for (wantedRev). Each call of pushProgressOf sends at most one.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

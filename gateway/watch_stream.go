@@ -41,7 +41,8 @@ type watchStream struct {
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending.
+	// turn counts the calls of handlePending, so that a busy stream can check for due progress notifications on only
+	// every nth call.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
@@ -213,7 +214,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 	ws.woken.Store(false) // NB: clear ws.woken before the loop, so that a request that arrives during the loop is not missed.
 	for handled := 0; ; handled++ {
 		if handled == maxWatchRequests {
-			ws.wake() // Handle the remaining requests after the next delivery.
+			ws.wake() // Give events a chance to be sent before handling the remaining requests.
 			break
 		}
 		r, err := ws.next(ctx)
@@ -348,7 +349,8 @@ func (ws *watchStream) forget(w *watch) {
 	ws.server.resourceWatches.remove(w)
 }
 
-// deliver sends a delivery from the hub to the client.
+// deliver sends d to the client: a watch's events, a watch's cancellation after a compaction, or a progress
+// notification.
 func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
 	if d.Watcher == nil {
 		for w := range ws.progressWatches {
@@ -380,7 +382,7 @@ func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	})
 }
 
-// end ends a watch, and reserves its ID until the client cancels it.
+// end ends a watch from the server's side. The watch's ID cannot be reused until the client also cancels the watch.
 func (ws *watchStream) end(w *watch) {
 	ws.forget(w)
 	if len(ws.endedIDs) >= maxEndedIDs {

@@ -33,13 +33,14 @@ const kvService = "/etcdserverpb.KV/"
 type call struct {
 	class Class
 	key   []byte
-	// list is set if the request is a list.
+	// list is the request if it is a Range with a range end, and nil otherwise.
 	list *pb.RangeRequest
 	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest
 }
 
-// classify determines the class and the key of a request. It is cheap and allocates nothing.
+// classify determines a request's priority level ([Class]) and the etcd key that it accesses. It is cheap and allocates
+// nothing.
 func (l *Limiter) classify(method string, req any) call {
 	switch r := req.(type) {
 	case *pb.RangeRequest:

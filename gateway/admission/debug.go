@@ -32,7 +32,8 @@ func (l *Limiter) allResources() []*resource {
 	return append(list, l.other)
 }
 
-// allGates returns the gates of the classes, followed by the gates of the resources.
+// allGates returns every [gate] (a set of seats with its queues): first those of the request classes, and then those of
+// individual resources.
 func (l *Limiter) allGates() []*gate {
 	var list []*gate
 	for _, g := range l.gates {

@@ -72,16 +72,17 @@ type fairQueues struct {
 	// now is the virtual clock. When a request is dispatched, the clock advances to the start time of the request's
 	// queue. If no other request is waiting, the clock advances to fairQueues.latest instead.
 	now time.Duration
-	// latest is an upper bound on queue.start for all queues.
+	// latest is an upper bound on the virtual start times (queue.start) of all queues.
 	latest time.Duration
 	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration
 	arrivals uint64
 }
 
-// queueCharge records what a queue was charged for a request.
+// queueCharge records the estimated cost of a request (seats times duration) that was charged to its queue. The charge
+// is corrected when the request ends.
 type queueCharge struct {
-	queue   *queue // nil for a request that did not wait
+	queue   *queue // nil if the request was admitted without queueing
 	charged time.Duration
 	began   time.Time
 }
@@ -116,7 +117,7 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	return true
 }
 
-// first returns the next request, or nil if none waits.
+// first returns the waiting request that should run next, or nil if there is none. It does not remove the request.
 func (f *fairQueues) first() *waiter {
 	var first *waiter
 	for left := f.busy; left != 0; left &= left - 1 {
@@ -140,7 +141,8 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		// No request is waiting. Advance the virtual clock past all charges, so that every queue starts afresh.
+		// No request is waiting. Advance the virtual clock to at least every queue's start time, so that past usage
+		// delays no queue.
 		f.now = f.latest
 	}
 }
@@ -169,7 +171,8 @@ func (f *fairQueues) remove(w *waiter) {
 	}
 }
 
-// settle replaces the estimated charge of a finished request with its actual cost.
+// settle corrects the cost charged to a finished request's queue. The queue was charged an estimate when the request
+// started. The actual cost is the request's seats multiplied by its duration.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
 	const weight = 16 // f.guess is a moving average. Each new duration contributes 1/weight of it.
 	took := now.Sub(t.began)

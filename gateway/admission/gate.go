@@ -101,7 +101,8 @@ func (g *gate) take(seats int64) bool {
 	}
 }
 
-// seatLocked gives free seats to the next requests.
+// seatLocked admits queued requests in fair-queuing order, until the next one needs more seats than are free. It adds
+// the admitted requests to h.
 func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	for w := g.fair.first(); w != nil && g.take(w.seats); w = g.fair.first() {
 		g.fair.dispatch(w, now)

@@ -40,7 +40,7 @@ type Config struct {
 	// MaxInflight limits concurrent reads, and MaxMutatingInflight limits concurrent writes. Both count seats: a
 	// running request takes one seat, and a large list takes several. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
-	// Resources sets additional limits for individual resources.
+	// Resources limits the seats of individual resources, such as pods. The two limits above still apply.
 	Resources route.Numbers
 	// Prefix is the prefix of the resources' keys. "" means kube-apiserver's default.
 	Prefix route.Prefix
@@ -88,7 +88,8 @@ type Limiter struct {
 	gates    [numClasses]*gate
 	maxWidth int
 
-	// cpuSem limits how many wide list requests can use a processor at once; see [Visit.AcquireProcessor].
+	// cpuSem limits how many wide lists (list requests that take more than one seat) can use a CPU at once; see
+	// [Visit.AcquireProcessor].
 	cpuSem chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.

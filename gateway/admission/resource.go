@@ -23,7 +23,7 @@ type resource struct {
 	gate *gate
 	// whole is the estimated size of a list that covers the entire resource.
 	whole estimate
-	// part is the estimated size of a list that covers only part of the resource.
+	// part predicts the size of the answer to a list request that covers only some of the resource's keys.
 	part estimate
 
 	counts [numClasses]counts

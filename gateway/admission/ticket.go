@@ -58,7 +58,7 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	t.timer.Stop()
 	if err != nil {
 		if t.Cancel(timedOut) {
-			return err // Do not reuse the ticket, because a Handoff may still hold it.
+			return err // Do not return t to the pool: another goroutine may still refer to it (see [Handoff]).
 		}
 		<-t.done
 	}
@@ -119,8 +119,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// dequeue returns false if the gate has already given the request its seats. The ticket is then in a [Handoff], and
-	// Ticket.onSeated will release the seats.
+	// dequeue returns false if the request has already left the queue and got its seats. A [Handoff] then calls
+	// Ticket.onSeated, which releases the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
@@ -128,8 +128,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	return true
 }
 
-// advanceLocked takes the request through its concurrency limits (see [gate]), one by one. It stops when the request
-// has to wait, is refused, or has passed them all.
+// advanceLocked acquires the request's seats from each of its concurrency limiters (see [gate]) in turn. It stops when
+// the request is queued, is refused, or has all its seats.
 func (t *Ticket) advanceLocked(h *Handoff) {
 	v := &t.visit
 	why := admitted

@@ -121,7 +121,7 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 	}
 }
 
-// ReleaseProcessor gives back the processor that AcquireProcessor has taken.
+// ReleaseProcessor frees the CPU slot that AcquireProcessor took, so that another list can use it.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
 // RecordListSize records the size of a list, so that the sizes of later lists can be estimated. The arguments are the

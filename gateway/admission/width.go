@@ -75,13 +75,13 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	case r.KeysOnly:
 		size = keyBytes
 	case size == 0:
-		size = seatBytes / 256 // Assume 1 KiB per key until a list has been measured.
+		size = seatBytes / 256 // No list has been measured yet, so assume 1 KiB per key-value pair.
 	}
 	return int(1 + keys*size/seatBytes)
 }
 
-// estimateOf returns the size estimate for a list that starts at key. A resource has two estimates: one for
-// lists of the whole resource, and one for lists of a part.
+// estimateOf returns the size estimate for a list request that starts at key. A resource has two estimates: one for
+// lists of all its objects, and one for narrower lists, such as those of one namespace.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
 		return &r.whole

@@ -76,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request's response names the changed object or its new version. The request probably
-	// made the change, but a request that changed nothing could get the same response.
+	// namedMatch means that the request's response has the change's revision, or lists the object as deleted. The
+	// request probably made the change, but a request that changed nothing could get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -282,8 +282,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// The match is certain only if the object had finalizers. Otherwise r may be an ordinary update that succeeded
-		// while another request removed the object.
+		// It is certain that r removed the object only if the object had finalizers. Otherwise r may be an ordinary
+		// update that succeeded while another request removed the object.
 		if hadFinalizers {
 			return certainMatch
 		}

@@ -13,11 +13,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// errOldMember uses the code Unavailable, so that dial.First tries the next endpoint.
+// errOldMember means that the server lacks the Changes RPC. Its code is Unavailable, so that dial.First tries the next
+// endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
-// isDiverged reports whether err means that the requested [backup.Mark] is not in the cluster's history, for example
-// because the cluster was restored.
+// isDiverged reports whether err means that the requested [backup.Mark] is not in the cluster's sequence of revisions,
+// for example because the cluster was restored.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
 // isCompacted reports whether err means that some of the requested changes have been compacted.
@@ -40,7 +41,8 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark returns nil if the revision that m identifies is part of the cluster's current history (see [backup.Mark]).
+// checkMark returns nil if the cluster's current sequence of revisions includes the revision that m identifies. The
+// number alone does not prove this, because a restored cluster reuses numbers (see [backup.Mark]).
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -81,7 +83,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 	if err := c.receive(); err != nil {
 		return nil, err
 	}
-	// The head is the first record and is short, so the first chunk contains all of it.
+	// The change set begins with a short header, so the stream's first chunk contains the whole header.
 	if c.head, err = backup.ReadChangesHead(bytes.NewReader(c.unread)); err != nil {
 		return nil, err
 	}

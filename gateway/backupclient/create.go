@@ -34,8 +34,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it, because Run uses this field to
-	// recognize a Follower (see creator.isFatal).
+	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it: if it is set, Run assumes that
+	// the caller is a Follower (see creator.isFatal).
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -54,8 +54,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A Follower, which is the only caller that sets onBegin, needs a member that has a quorum (isFatal explains why).
-	// A one-off backup does not.
+	// A continuous backup (a [Follower]) needs a member that has a quorum; isFatal explains why. A one-off backup does
+	// not. Only a Follower sets onBegin.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -123,11 +123,11 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// A one-off backup treats no error as fatal: it falls back to a full backup.
+	// A one-off backup falls back to a full backup after any error.
 	//
-	// A [Follower] (c.onBegin is set) falls back only if the cluster's history has diverged from the repository's. The
-	// RPC also fails if the member has no quorum, is a learner or runs an older version. A Follower must not fall back
-	// then, because a full backup from that member would needlessly start a new [backup.Line].
+	// A [Follower] (c.onBegin is set) falls back only if the cluster's revisions have diverged from the repository's.
+	// The RPC also fails if the member has no quorum, is a learner or runs an older version. A Follower must not fall
+	// back then, because a full backup from that member would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -179,8 +179,8 @@ func isOfSuspect(m *backup.Manifest) bool {
 // The backup joins the previous backup's line if the member confirms that its history continues that line. If the
 // member can neither confirm nor deny this, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// The name of a new [backup.Line] depends only on the cluster and the previous backup, so that concurrent writers
-	// choose the same name.
+	// A new [backup.Line] (one unbroken sequence of revisions) needs a name. Derive it only from the cluster ID and the
+	// previous backup, so that concurrent backups choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -192,8 +192,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments (files of changes) under this line name. If so, use the name only if
-		// the member's history continues from the last segment. Otherwise try the next name.
+		// A failed backup may have left segments (files of changes) under this name. If so, use the name only if the
+		// member confirms that its data continues from the last segment. Otherwise try the next name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -54,14 +54,15 @@ type Follower struct {
 	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// next is the position where the next segment starts. If it is nil, no segments are stored until a new
-	// backup begins.
+	// next marks the revision at which the next segment (a file of changes) starts. If next is nil, no segments are
+	// stored until a new backup begins.
 	next *position
 	// restorable is true if the stored backups and segments can restore the state at Follower.next.
 	restorable bool
-	// baseID is the ID of a backup in the current backup.Line. It is valid while restorable is true.
+	// baseID is the ID of a backup that the stored segments build on. The follower checks that this backup still
+	// exists. baseID is valid while restorable is true.
 	baseID string
-	// end is the revision and time of the newest backup or segment in the current backup.Line.
+	// end is the revision and time of the newest backup or segment (a file of changes) in the current [backup.Line].
 	end backup.Point
 	// coveredAt is the last time at which the repository was fully up to date. It has a monotonic clock reading.
 	coveredAt time.Time
@@ -71,7 +72,7 @@ type Follower struct {
 	caughtUp bool
 }
 
-// position is a backup.Mark and the name of the backup.Line that the mark belongs to.
+// position identifies a revision of the cluster (mark), and names the [backup.Line] that contains it.
 type position struct {
 	line string
 	mark backup.Mark
@@ -170,7 +171,8 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Initialize the times from the repository, so that a restart does not reset the reported lag.
+	// Initialize coveredAt and backedUpAt from the times stored in the repository, so that a restart does not reset the
+	// reported lag.
 	now := f.cfg.Clock.Now()
 	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.next, f.restorable, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
@@ -216,7 +218,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	// An unconfirmed backup, such as one from a member without a quorum, may lack acknowledged writes.
+	// An unconfirmed backup may be stale, for example because its member had no quorum. So it does not prove that the
+	// repository has caught up.
 	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
 	}
@@ -240,7 +243,7 @@ func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	}
 }
 
-// extendLocked advances f.end to p, if p is later.
+// extendLocked records p as the end of the backed-up data, unless the recorded end is already later.
 func (f *Follower) extendLocked(p backup.Point) {
 	if p.Compare(f.end) > 0 {
 		f.end = p

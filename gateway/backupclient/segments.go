@@ -26,10 +26,10 @@ const (
 	// lastSegmentAttempts is how many times a stopping Follower tries to store its last segment. A frozen member can
 	// use up two attempts: one on the open connection, and another if the Follower reconnects to the same member.
 	lastSegmentAttempts = 3
-	// logInterval is the time between two log lines about segments that keep failing.
+	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
-	// stepsPerCheck is how many times segmenter.step runs between two checks that the segments still have a base backup
-	// (see checkLine).
+	// stepsPerCheck is the number of segmenter.step calls between two runs of checkLine. checkLine verifies that the
+	// repository still has a backup to which the stored changes can be applied.
 	stepsPerCheck = 30
 )
 
@@ -47,7 +47,7 @@ type segmenter struct {
 	firstEndpoint int
 	// last is the head of the last stored segment.
 	last backup.ChangesHead
-	// storedAt is when that segment was stored.
+	// storedAt is when the last segment was stored.
 	storedAt time.Time
 	// loggedAt is when a failure was last logged. It is zero as long as segments are stored successfully.
 	loggedAt time.Time
@@ -115,7 +115,7 @@ func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from: // A backup that began in the meantime has replaced s.next, so ignore the result.
+	case s.next != from: // A new backup has changed where the next segment starts, so ignore the result of s.add.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
@@ -134,7 +134,7 @@ func (s *segmenter) step(ctx context.Context) error {
 	return nil
 }
 
-// startOverLocked stops storing segments, and asks for a backup.
+// startOverLocked stops storing segments (the changes between backups), and signals the Follower to take a new backup.
 func (s *segmenter) startOverLocked() {
 	s.next, s.restorable = nil, false
 	s.metrics.gaps.Inc()
@@ -166,7 +166,8 @@ func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from || s.baseID != baseID: // A concurrent backup has made this check obsolete.
+	case s.next != from || s.baseID != baseID:
+		// A concurrent backup has changed these fields since they were read above, so do nothing.
 	case other >= 0:
 		s.baseID = c.Backups[other].ID
 	default:
@@ -202,7 +203,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return backup.Mark{}, err
 	}
 	defer changes.close()
-	// Make the new segment sort after the previous backup or segment.
+	// Adjust the time so that the new segment (a stored change set) sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
 	// If nothing has changed, store a segment only once per idleInterval. Any change to keys or leases changes head.To.
 	// Any change to users, roles or alarms changes head.TablesSum.

@@ -12,7 +12,8 @@ const (
 	followPause = 5 * time.Minute
 )
 
-// backups returns a finding if the next backup is late. It also sets [Cluster.LastBackup] and [Cluster.Followed].
+// backups returns a finding if the next backup is late. It also records in c the time of the last backup, and whether
+// "backup follow" is running.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
@@ -21,7 +22,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// Without a report, we cannot tell whether m has just served a backup. Do not warn that a backup is late.
+			// m sent no health report, so a client may have just taken a backup from it. Do not warn that a backup is
+			// late.
 			knownSince = now
 			continue
 		}

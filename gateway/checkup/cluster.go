@@ -54,7 +54,8 @@ type Member struct {
 	Findings []Finding
 }
 
-// Level returns the worst level among the member's findings on a topic, or on all topics if topic is empty.
+// Level returns the urgency of the member's worst problem on a topic, such as TopicDisk. An empty topic means all
+// topics.
 func (m *Member) Level(topic string) Level {
 	level := Good
 	for _, f := range m.Findings {

@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// These metrics are sampled in addition to the metrics in the rules table.
+// A [sample] records these metrics, in addition to those that [rules] checks against a limit.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -101,7 +101,8 @@ type sample struct {
 	syncs, waits map[float64]float64
 	// expires holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	expires map[string]time.Time
-	// backups counts completed backups and snapshots. fetches counts the calls of Backup.Changes.
+	// backups counts completed backups and snapshots. fetches counts the Backup.Changes RPCs, with which backup clients
+	// fetch new changes.
 	backups, fetches float64
 }
 

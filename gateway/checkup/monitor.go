@@ -71,7 +71,8 @@ type Monitor struct {
 	samples []*sample
 	// latest is the newest sample. It is not always stored in samples.
 	latest *sample
-	// backups and followed are copied to Report.Backups and Report.Followed.
+	// backups holds the times of the latest backups and snapshots that this member has served. followed is when "backup
+	// follow" last fetched changes from it.
 	backups  []time.Time
 	followed time.Time
 

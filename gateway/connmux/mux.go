@@ -55,8 +55,8 @@ type Mux struct {
 	failed throttle.Throttle
 
 	onlyGRPC bool
-	// http2Conns holds the HTTP/2 connections that net/http serves because onlyGRPC is set. It maps each *tls.Conn to
-	// its *conn.
+	// http2Conns holds the HTTP/2 connections that net/http serves, as a map from *tls.Conn to *conn. It is used only
+	// if the gRPC server cannot serve plain HTTP requests (Config.OnlyGRPC).
 	http2Conns sync.Map
 
 	// limiter limits the number of connections. It also tracks the pending connections, which neither the gRPC
@@ -146,8 +146,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands the connection c to the HTTP server, in the given wrapper. It always returns an error, which makes
-// gRPC abandon its handshake.
+// passToHTTP hands wrapped, a wrapper around c, to the HTTP server. It always returns an error, which makes gRPC
+// abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()

@@ -25,7 +25,8 @@ const (
 	// maxRows limits the number of changes on a page. maxDescribeTime limits the time spent describing them.
 	maxRows         = 500
 	maxDescribeTime = 150 * time.Millisecond
-	// maxPairs and maxPairBytes limit the number and the size of the version pairs that are held in memory.
+	// maxPairs and maxPairBytes limit the number and total size of the changes collected for one page. Each change is a
+	// pair: a key's versions before and after.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
@@ -39,8 +40,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To hold the user's input. From and To give the period. The Of field selects objects or keys (see
-	// scopeOf); if it is empty, all objects are selected.
+	// Of, From and To hold the query parameters "of", "from" and "to". "of" selects objects or keys (see scopeOf), or
+	// all objects if it is empty. "from" and "to" give the period.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -48,7 +49,7 @@ type changesPage struct {
 	Left int64
 	// Older is the revision at which the next, older page starts. It is 0 if there is no next page.
 	Older int64
-	// Partly is set if changes may be missing.
+	// Partly is set if the page omits some changes, because there were too many to read.
 	Partly    bool
 	Head      *historypb.Head
 	Command   string
@@ -165,7 +166,7 @@ func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value)
 type pairs struct {
 	all   []pair
 	bytes int
-	// dropped is the highest revision among the pairs that sortAndTrim has dropped, or 0 if it has dropped none.
+	// dropped is the revision of the newest change that sortAndTrim has dropped, or 0 if it has dropped none.
 	dropped int64
 }
 
@@ -226,8 +227,8 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious sets one.before to the version that one.after replaced, if the store still has it. readByRevision does
-// not load that version.
+// loadPrevious fills in the pair's earlier version, if the store still has it. readByRevision loads only the later
+// version.
 func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil

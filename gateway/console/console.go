@@ -75,7 +75,8 @@ type Config struct {
 	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
 	// Resources resolves a resource name; see search.Searcher.Resources.
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
-	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
+	// Shares returns the namespaces with the most bytes and the field managers with the most writes; see
+	// operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
 	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster
@@ -317,7 +318,7 @@ func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }
 
-// iso formats Unix milliseconds for programs.
+// iso formats a Unix time in milliseconds as RFC 3339, in UTC.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
 // utc formats Unix milliseconds for people. The browser script converts the displayed time to the local time zone.

@@ -53,7 +53,7 @@ type diffPage struct {
 	BringBack string
 }
 
-// Earlier returns the revision just before p.Before.
+// Earlier returns the revision just before the diff's "before" version. The link "Previous change" uses it.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
 // diff builds the page that compares a key's versions at two moments.
@@ -164,7 +164,7 @@ func (p *diffPage) compare(a, b []string) {
 	from, rest := max(0, first-diffContext), max(0, behind-diffContext)
 	a, b = a[:len(a)-rest], b[:len(b)-rest]
 	if len(a)+len(b)-2*from > maxDiffLines {
-		// There are too many lines to compare. Show everything between the common prefix and suffix as changed.
+		// There are too many lines to compare. Show everything from the first to the last differing line as changed.
 		around := behind - rest
 		p.addCommon(a, b, from, from, first-from)
 		p.addDiffering(a[first:len(a)-around], b[first:len(b)-around], first, first)

@@ -116,8 +116,8 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	// The creation time comes from the stored object. If that is unreadable, fillTimes later uses the time of the
-	// create revision.
+	// Take the creation time from the object's metadata. If the value cannot be decoded, fillTimes later uses the time
+	// of the key's create revision.
 	plain, _ := objects.Decompress(value)
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
@@ -147,7 +147,7 @@ func keyAfter(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// nextKey is the smallest key that the next entry can have, or nil after the last entry.
+	// nextKey is the key at which the listing continues, or nil if the page is complete.
 	nextKey []byte
 	// end is the range end, as in a Range request.
 	end []byte

@@ -30,7 +30,7 @@ const (
 
 type livePage struct {
 	problem
-	// Of is the scope as the user entered it. It is empty for all keys.
+	// Of is the user's text that selects the keys to show, such as "deployments/shop/web". It is empty for all keys.
 	Of    string
 	Scope scope
 	changes
@@ -121,7 +121,7 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed || older.Cut { // This batch has more changes than fit in one answer.
+			if older.Next <= closed || older.Cut { // These revisions have more changes than fit in one HTTP response.
 				if s.to == closed {
 					answer = older
 				} else {

@@ -69,10 +69,11 @@ type pageMoment struct {
 	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
 	// gave a time.
 	Revision, Millis int64
-	// Lacks is set if the page shows a moment before the start of the history. The Since field records that start.
+	// Lacks is set if the history does not reach back to the moment that the page shows. Since then tells where the
+	// history starts.
 	Lacks bool
 	Since *historypb.Head
-	// Action is the URL path of the link that leads back to the present. Fields holds the link's parameters.
+	// Action and Fields are the URL path and the query parameters of the page's "Back to now" link.
 	Action string
 	Fields []field
 
@@ -96,11 +97,12 @@ func (c *console) parsePageMoment(r *http.Request, action string, fields ...fiel
 // isNow reports whether the page shows the present.
 func (t *pageMoment) isNow() bool { return t.At == "" }
 
-// pin fixes t at the revision that a history response reports (h.From), so that later reads see the same revision.
+// pin sets t to the revision at which the History service has answered (h.From), so that the page's later reads use the
+// same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Once t.Lacks is set, leave it set. Only the page's first read can detect that the requested time is older than
-	// the history, because later reads ask for the pinned revision instead of that time.
+	// t.Lacks means that the requested time precedes the history. Only the page's first read can detect this, because
+	// later reads ask for a revision instead of that time. So never clear t.Lacks.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -83,14 +83,14 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a table cell that the browser script keeps up to date.
+// placedCell is a table cell with the JSON path of its value. The page's JavaScript uses the path to refresh the cell.
 type placedCell struct {
 	cell
 	// Path locates the cell's value in the JSON that the script polls.
 	Path string
 }
 
-// Cell returns a cell of the table of members.
+// Cell returns the given column of member id's row in the table of members.
 func (o overview) Cell(id, column string) placedCell {
 	return placedCell{o.Now.Members[id][column], "members." + id + "." + column}
 }
@@ -196,7 +196,7 @@ type groupState struct {
 
 // level describes the current load of one priority level in admission control.
 type level struct {
-	Seats   float64 `json:"seats"` // concurrency limit; see package admission
+	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
 	// Who names the resource with the most waiting requests. It is empty if no request is waiting.
@@ -220,7 +220,7 @@ func (s *state) level(m *dto.Metric) (l *level, resource string) {
 	return s.Levels[name], resource
 }
 
-// measure fills in the numbers that come from metrics.
+// measure fills in the fields of s that come from this member's Prometheus metrics.
 func (c *console) measure(s *state) error {
 	families, err := c.Gatherer.Gather()
 	if err != nil && len(families) == 0 {

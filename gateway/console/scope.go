@@ -101,7 +101,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if status.Code(err) != codes.NotFound {
 		return scope{}, err
 	}
-	// Clients other than kube-apiserver may use keys that do not begin with a slash.
+	// Finally, try the input as a literal key prefix. Clients other than kube-apiserver may use keys that do not begin
+	// with a slash.
 	if ok, _ := c.hasVersions(r, scope{Prefix: of}, member.Moment{}); ok {
 		return scope{Prefix: of}, nil
 	}

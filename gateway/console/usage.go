@@ -16,13 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the period covered by the plots of replaced or deleted bytes.
+// replacedSpan is the period covered by the plots that show how many bytes of each resource were replaced or deleted.
 const replacedSpan = 24 * time.Hour
 
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the total. It is computed from the column that the table is sorted by.
+	// Percent is the resource's share of the total over all resources, in the column that the table is sorted by.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path that shows how many bytes of the resource were replaced or deleted over time. It is empty if
@@ -191,8 +191,8 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares does not check permissions. That is safe: the operators' API has already limited the rows to resources
-	// that the caller may read.
+	// c.Shares reports on the named resources without checking permissions. That is safe: the operators' API has
+	// already limited p.Rows to resources that the caller may read.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

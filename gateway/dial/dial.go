@@ -61,7 +61,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 			return conn, nil
 		}
 		if !isLearner(failed) {
-			return nil, errors.Join(failed, err) // err explains why the voting members failed.
+			return nil, errors.Join(failed, err) // Report the errors of both the learners and the voters.
 		}
 	}
 	return nil, err

@@ -44,7 +44,7 @@ type Record struct {
 // Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
 // key.
 type Describer struct {
-	// Plain returns the text of Record.Note for a value that is not a Kubernetes object.
+	// Plain describes a value that is not a Kubernetes object. Its result becomes Record.Note.
 	Plain func(key, value []byte) string
 	// Authors looks up the authors of a change. It is set only by callers that run inside a member. If it is nil,
 	// Describe uses Version.Authors.
@@ -58,11 +58,12 @@ type Describer struct {
 	key string
 	// last is the version last passed to Describe.
 	last *historypb.Version
-	// lastKnown is set if the last version was a deletion or was decoded completely.
+	// lastKnown is set if Describer.last is a deletion, or if its value was decoded without an error.
 	lastKnown bool
 }
 
-// Describe returns the Record for a version, and remembers the version for the next call.
+// Describe returns a [Record] of the change that produced v. It remembers v, so that the next call can compare the
+// key's next version with it.
 func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.key != string(v.Key) {
 		*d = Describer{Plain: d.Plain, Authors: d.Authors, key: string(v.Key)}

@@ -115,7 +115,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 type webSocketWriter struct {
 	conn   *websocket.Conn
 	header http.Header
-	// timeout is Config.StallTimeout.
+	// timeout is how long the client may take to read one MiB of a long message (Config.StallTimeout).
 	timeout time.Duration
 	// line buffers an incomplete line.
 	line []byte

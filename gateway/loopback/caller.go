@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// callerKey is the metadata key that identifies the original caller of a trusted call.
+	// callerKey is the gRPC metadata key that identifies the client on whose behalf the server calls itself. See
+	// [Loopback.OnBehalfOf].
 	callerKey = "pebbledash-caller"
 	// forwardedFor is the metadata key to which grpc-gateway appends the address of its client.
 	forwardedFor = "x-forwarded-for"

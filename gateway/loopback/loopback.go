@@ -38,7 +38,7 @@ type Loopback struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns holds the open connections: conns[true] is the trusted one, and conns[false] the untrusted one.
+	// conns holds the open connections: conns[true] for [Loopback.Trusted], and conns[false] for [Loopback.Untrusted].
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }
@@ -49,7 +49,8 @@ func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }
 
-// Trusted returns the connection for calls whose metadata the server has written itself.
+// Trusted returns the connection for calls whose gRPC metadata comes from the server, not from a client. Only these
+// calls can assume a client's identity.
 func (l *Loopback) Trusted() (*grpc.ClientConn, error) { return l.dial(true) }
 
 // Untrusted returns the connection for calls whose metadata comes from a client.

@@ -28,9 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is used in the advice that comes with errTooLarge. If revision r deletes too many keys for one
-	// batch, the user is told to compact the source at r+spreadRevisions. The compacted revisions then form a [gap],
-	// and the migration can spread the deletions over them.
+	// spreadRevisions is used in the error message for a revision r that deletes too many keys for one batch
+	// (errTooLarge). The message tells the user to compact the source at r+spreadRevisions. The migration can then
+	// spread the deletions over the compacted revisions (see [gap]).
 	spreadRevisions = 100
 )
 
@@ -55,7 +55,7 @@ type batch struct {
 	// lastAcked is the last revision that the destination has acknowledged.
 	lastAcked int64
 	unacked   int
-	// subs is the next free sub-revision of the last revision added.
+	// subs is the next unused sub-revision within revision lastAdded.
 	subs int64
 	// gapEnd is the last revision of the [gap] being filled, if any. A gap is a range of revisions that the source
 	// compacted before the destination received them.
@@ -66,7 +66,7 @@ type batch struct {
 	sent []sentBatch
 	// sentLeases holds the leases that were sent to the destination.
 	sentLeases map[int64]bool
-	// ttls holds the TTLs that are known without asking the source.
+	// ttls maps lease IDs to the TTLs found in the snapshot. The source cluster is asked for the TTLs of other leases.
 	ttls map[int64]int64
 }
 

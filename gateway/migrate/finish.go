@@ -112,7 +112,8 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errLeftBehind) {
-		return w.head - revision, nil // The changes are compacted, so count every revision as lost.
+		// The source has compacted the changes, so count all its later revisions as lost writes.
+		return w.head - revision, nil
 	}
 	return w.count, err
 }
@@ -176,8 +177,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// Another migration that runs concurrently may still advance the destination's revision. If that happens, check
-	// the source again and retry at the new revision.
+	// Another run of the migration may still advance the destination's revision. If that happens, check again that no
+	// client has written to the source, and retry at the new revision.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

@@ -16,7 +16,7 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the lower bound for gap.perRevision.
+	// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
 	minDeletions = 1000
 )
 
@@ -36,13 +36,13 @@ const (
 // before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the snapshot to the mod revision that the key had at the end of the gap. It is nil
-	// once gap.replan has run.
+	// snapshotKeys maps each key in the source's snapshot to its mod revision as of gap.end, the source's compacted
+	// revision. It is nil once gap.replan has run.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
 	perRevision int
-	// nextRev is the revision that the next deletions will get.
+	// nextRev is the destination's revision at which the next keys in toDelete will be deleted.
 	nextRev int64
 	// end is the revision at which the gap ends, which is the source's compacted revision.
 	end int64
@@ -138,7 +138,8 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds the planned deletions to the batch, up to but not including the given revision.
+// deleteBefore adds deletions of the keys in g.toDelete to g.batch. It gives them consecutive revisions from
+// g.nextRev, and stops before the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

@@ -33,7 +33,7 @@ const (
 // Config configures a migration.
 type Config struct {
 	From, To Endpoint
-	// WorkDir is the directory for the snapshot and the spool.
+	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
 	WorkDir string
 	Clock   clock.Clock
 	// Report is called frequently with the progress. Retrying is called with each error that causes
@@ -65,7 +65,8 @@ type Progress struct {
 	// Lag is the delay of the latest batch: the time from the arrival of its first change until the batch was
 	// acknowledged.
 	Lag time.Duration
-	// NoRoom explains why the destination would soon refuse writes. If NoRoom is not empty, Finish fails.
+	// NoRoom is a warning that the destination cluster is low on space, and would soon refuse writes. If NoRoom is not
+	// empty, Finish fails.
 	NoRoom string
 }
 

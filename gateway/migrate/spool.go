@@ -29,7 +29,7 @@ type spool struct {
 	// completeEnd is the file offset just past the last complete response. Any records after it belong to a fragmented
 	// WatchResponse that has not fully arrived, so they may end in the middle of a revision.
 	completeEnd int64
-	// newest is the highest revision in the header of any response.
+	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64
 	// err is the error that ended the watch.
 	err error

@@ -15,7 +15,8 @@ import (
 // last kube-apiserver has stopped. It does no harm if such an expiry is not mirrored, because the lease will also
 // expire at the destination.
 
-// A writeGuard detects clients' writes to the source, across all attempts of one Finish.
+// A writeGuard detects clients' writes to the source cluster while [Finish] runs. All retries within Finish share one
+// guard.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
@@ -23,8 +24,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check advances g.head to the source's current revision. Unless g.force is set, it fails if a client has written to
-// the source since the first check.
+// check records the source cluster's current revision in g.head. Unless g.force is set, it fails if a client has
+// written to the source since the first call of check.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
@@ -49,7 +50,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 
 // writes summarizes the client writes that mirror.writesAfter has found at the source.
 type writes struct {
-	// head is the last revision that was examined.
+	// head is the source's revision up to which writesAfter has looked for writes.
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
@@ -57,7 +58,7 @@ type writes struct {
 	key []byte
 }
 
-// writesAfter examines the source's changes after a revision, up to the source's current revision.
+// writesAfter counts the client writes in the source cluster after the given revision, up to its current revision.
 func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
 	head, err := m.src.head(ctx)
 	found := writes{head: head.GetRevision()}
@@ -121,7 +122,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r == nil // A lease with a TTL of 0 has not ended: it has under a second left.
+		leaseEnded[id] = r == nil // A lease whose remaining TTL is 0 has not ended: it has under a second left.
 	}
 	return leaseEnded[id], nil
 }

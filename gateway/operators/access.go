@@ -27,7 +27,7 @@ type caller struct {
 // directAuthenticator authenticates users of the store who connect without kube-apiserver.
 type directAuthenticator struct{ *Config }
 
-// proxiedUser is the header in which kube-apiserver names its user.
+// proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
 // errAnonymous is returned if Config.Kubeconfig is set and a direct request has no credentials. Such a request would
@@ -66,8 +66,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
 		// The request claims to come through a kube-apiserver, but this member could not verify that. Either it does
-		// not trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: a
-		// kube-apiserver's users have no rights in the store.
+		// not trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: this
+		// authenticator knows only the store's own users, not those of Kubernetes.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -85,8 +85,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes, and allows all reads by the store's own users ([caller]).
-// Reads by other users are passed to the fallback authorizer, or denied if fallback is nil.
+// readOnly returns an authorizer that denies all writes. It allows all reads by users that the store itself has
+// authenticated ([caller]). Reads by other users are passed to the fallback authorizer, or denied if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -102,8 +102,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see a stored resource. If the caller is one of the store's own users,
-// it needs read permission for the resource's keys. Any other caller was already authorized by kube-apiserver.
+// mayRead reports whether the caller may see the resource that o describes. A caller that bypasses kube-apiserver
+// needs read permission for the resource's keys. Any other caller was already authorized by kube-apiserver.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

@@ -20,7 +20,7 @@ type object interface {
 	metav1.Object
 }
 
-// maxGone limits how many deleted objects are remembered for watchers.
+// maxGone limits how many deleted objects a [collection] keeps in order to report their deletion to watches.
 const maxGone = 64
 
 // collection holds the objects of one kind. It rereads them on each request, and gives a new resource version to
@@ -106,7 +106,8 @@ func (c *collection) stampLocked(o object) {
 	o.SetResourceVersion(strconv.FormatUint(c.version, 10))
 }
 
-// since returns the events after a version, in order, and the current version.
+// since returns the watch events after the given resource version, in order. It also returns the current resource
+// version.
 func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

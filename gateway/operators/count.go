@@ -207,7 +207,8 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest returns up to maxShares shares with the highest metric, in descending order.
+// largest returns the maxShares namespaces or field managers for which metric is highest, in descending order. It
+// returns all of them if there are fewer.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

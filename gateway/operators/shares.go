@@ -14,8 +14,8 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares returns the largest namespaces and the busiest field managers, summed over the given resources. The numbers
-// come from the most recent count of the stored keys.
+// Shares returns the namespaces with the most bytes and the field managers with the most writes, summed over the
+// given resources. The numbers come from the most recent count of the stored keys.
 //
 // REQUIRES: the caller is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {

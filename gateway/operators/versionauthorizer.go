@@ -125,8 +125,11 @@ type kubeUser struct {
 	known map[objectRef]bool
 }
 
-// mayReadAny reports whether the user may read any of the scopes. It returns an error if kube-apiserver does not
-// answer. Returning false instead would silently omit objects from a list.
+// mayReadAny reports whether the user may read at least one of refs. A ref names an object or a set of objects, such as
+// the Pods in a namespace.
+//
+// It returns an error if kube-apiserver does not answer. Returning false instead would silently omit objects from a
+// list.
 func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
 	for _, at := range refs {
 		allowed, ok := u.known[at]

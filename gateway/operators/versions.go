@@ -125,7 +125,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	for _, path := range paths {
 		if path == "" {
-			continue // The name is invalid under this interpretation.
+			continue // This way of parsing the resource name gave no valid path.
 		}
 		q := query{path: path, namespace: request.NamespaceValue(ctx), name: name[first+1 : last], limit: pageVersions}
 		q.from.Revision, q.to.Revision = rev-1, rev // Also read the previous version, to compute the changes.
@@ -181,7 +181,7 @@ func asStatus(err error) error {
 
 // query selects the versions that a list request returns.
 type query struct {
-	// path is the resource's path below the prefix, or "" for all resources.
+	// path is the resource's key path below --etcd-prefix, such as "pods". It is "" for all resources.
 	path string
 	// namespace and name restrict the query. An empty string matches all.
 	namespace, name string
@@ -354,8 +354,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If h.Partly is set, the history does not cover this key's resource. h.Since then applies only to that
-			// resource, so a query over all resources must not report it.
+			// h.Since is the revision from which no versions are missing. If the history does not cover this key's
+			// resource (h.Partly), h.Since applies only to that resource. A query over all resources must not report
+			// it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -36,7 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares is the maximum number of resources, and of namespaces, for which a response gives a match count.
+	// maxShares limits the match counts in a response to this many resources and this many namespaces.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -217,7 +217,7 @@ func ValueSize(c mvcc.Cursor) int64 {
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
-// addResult adds the current object to the response.
+// addResult adds the object in f.kv to the search response. plain is the object's decompressed value.
 func (f *finder) addResult(plain []byte) {
 	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{

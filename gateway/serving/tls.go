@@ -50,7 +50,7 @@ type TLSConfig struct {
 	// CheckAddress requires a client to connect from a host named in its certificate. The check is skipped if the
 	// certificate names no hosts.
 	CheckAddress bool
-	// SelfSigned is set if both sides use self-signed certificates, which cannot be verified.
+	// SelfSigned is set if both ends of a connection use self-signed certificates, which cannot be verified.
 	SelfSigned bool
 	// MinVersion and MaxVersion are as in crypto/tls. They default to TLS 1.2 and the newest
 	// version.
@@ -355,7 +355,8 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	return t.revoked.check(shown)
 }
 
-// admitFrom is like TLS.admit. If TLSConfig.CheckAddress is set, it also checks the client's address.
+// admitFrom checks a client's certificate chain with TLS.admit. If TLSConfig.CheckAddress is set, it also checks the
+// client's address against the hosts that the certificate names.
 func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
 	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
 		return err

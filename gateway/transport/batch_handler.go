@@ -60,7 +60,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // OnEnd was called again with a different time limit.
+		return // The expired time limit no longer applies: a later call of OnEnd has set a new one.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil

@@ -15,8 +15,9 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads. It is below maxIncompleteBytes to leave room for
-	// the waiting uploads, each of which may already have sent streamWindow bytes.
+	// maxUploadBytes limits the total length of concurrent uploads (requests larger than streamWindow). It is below
+	// maxIncompleteBytes to leave room for the uploads that wait for their turn. Each of those may already have sent
+	// streamWindow bytes.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
@@ -42,9 +43,9 @@ const (
 	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of a [budget]. A budget can exceed its normal limit, maxUnreadBytes, because some
-	// answers are queued even when it is full (see keptAnswers). At the hard limit, the server replaces large answers
-	// with errUnread.
+	// maxOverdrawn is the hard limit of a connection's [budget] for unread answers. A budget can exceed its normal
+	// limit, maxUnreadBytes, because some answers are queued even when it is full (see keptAnswers). At the hard limit,
+	// the server sends the error errUnread instead of a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

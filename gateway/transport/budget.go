@@ -29,11 +29,11 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection, and separate
 // budgets reduce the number of calls that one slow client can delay.
 const (
-	// keptAnswers is the budget for short answers, and for the answers of calls that are unsafe to repeat. The server
-	// queues these answers even if the budget is full. While it is full, new calls must wait.
+	// keptAnswers selects the memory [budget] for short answers, and for the answers of calls that are unsafe to
+	// repeat. The server queues these answers even if the budget is full. While it is full, new calls must wait.
 	keptAnswers = iota
-	// fittingReads is the budget for read-only calls whose answers fit into the stream's send window. Only
-	// connection-level flow control can delay these answers.
+	// fittingReads is the memory [budget] for queued answers of read-only calls that fit into the stream's send window.
+	// Only connection-level flow control can delay these answers.
 	fittingReads
 	// wideReads is the budget for read-only calls whose answers exceed the stream's send window. These answers wait
 	// until the client reads that stream.
@@ -46,11 +46,13 @@ const (
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
-// budgetLocked returns the budget to charge for an answer of the given size. It also reports whether the call
-// must wait for room in that budget.
+// budgetLocked returns the connection's memory [budget] that an answer of the given size counts against. It also
+// reports whether the call must wait for room in that budget.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
-	case s.budget != nil: // The call is running again, and has already reserved room.
+	case s.budget != nil:
+		// The call's first answer did not fit in the budget. Room for the answer was reserved before the call was run
+		// again.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false
@@ -73,7 +75,8 @@ func (s *Call) chargeLocked(b *budget, charge int32) {
 	s.budget, s.charge = b, charge
 }
 
-// dischargeLocked removes a finished call from its budget.
+// dischargeLocked removes a finished call from the [budget] that limits the memory of unread answers. It then resumes
+// waiting calls if there is room.
 func (c *conn) dischargeLocked(s *Call) {
 	b := s.budget
 	if s.budgetElem != nil {
@@ -85,13 +88,13 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked makes a call wait for room in b. If the connection has no memory left for the call's request,
-// postponeLocked resets the call and returns false.
+// postponeLocked queues a call until the memory budget b has room for its answer. If the connection has no memory left
+// for the call's request, postponeLocked resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// The request stays in memory while the call waits. Count it against maxIncompleteBytes, like an incomplete
-	// message.
+	// The request stays in memory while the call waits for room in b. Count the request against maxIncompleteBytes,
+	// like a partly received message.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)

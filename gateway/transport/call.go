@@ -30,7 +30,7 @@ type Call struct {
 	request *request
 	id      uint32
 
-	// The connection's reader owns the following fields until the call runs.
+	// The goroutine that reads the connection owns the following fields until the call's handler starts.
 
 	// ownsBody is set if body does not alias the read buffer.
 	ownsBody bool
@@ -80,9 +80,11 @@ type Call struct {
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call has taken from its budget, or is waiting to take.
+	// charge is the number of bytes that the call has reserved, or waits to reserve, in its memory [budget] for unread
+	// answers.
 	charge int32
-	// lineElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
+	// lineElem is the call's element in conn.line, the queue of calls that have data ready to send. It is nil if the
+	// call is not in that queue.
 	lineElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
@@ -90,7 +92,8 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is the server tick at which the call last made progress in receiving or sending.
 	movedAt uint32
-	// heldBytes is the memory reserved for the request while it is incomplete or waits for a budget.
+	// heldBytes is the memory reserved for the request while it is incomplete, or while the call waits for the client
+	// to read earlier answers (see [budget]).
 	heldBytes int32
 	// neededWindow is how many more bytes of flow-control window the server must grant, so that the client can send the
 	// whole request.
@@ -107,7 +110,7 @@ type Call struct {
 	longMessage *LongMessage
 	// onEnd is the callback passed to OnEnd. It is called at most once.
 	onEnd func(error)
-	// timeLimit is the time at which onEnd receives ErrTimeLimit.
+	// timeLimit is the time limit passed to OnEnd, or zero. When it passes, onEnd is called with ErrTimeLimit.
 	timeLimit time.Time
 }
 
@@ -117,7 +120,7 @@ func (s *Call) Method() string { return s.request.method.name }
 // Context returns the call's context. The context carries the client's metadata and peer, and ends with the call.
 func (s *Call) Context() context.Context { return &s.callContext }
 
-// copyBody copies the body out of the read buffer, if it is still there.
+// copyBody copies the request body if it still aliases the connection's read buffer.
 func (s *Call) copyBody() {
 	if !s.ownsBody {
 		s.body = bytes.Clone(s.body)
@@ -173,8 +176,8 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error. If there is no room to buffer the message, answer may instead
-// drop it and leave the call open, so that the handler runs again later.
+// answer ends a unary call with a message or an error. If the memory budget for unsent answers is exhausted, it may
+// instead drop the message and leave the call open. The handler then runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)
@@ -185,7 +188,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
-	if s.longMessage != nil { // No lock is needed, because only the handler sets the field.
+	if s.longMessage != nil { // Reading s.longMessage needs no lock, because only the handler sets it.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.handlerReturnedLocked(s)

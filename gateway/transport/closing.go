@@ -23,7 +23,7 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// waitStart is the time, in server ticks, from which the timeout of the current step is measured.
+	// waitStart is the value of Server.ticks from which the timeout of the graceful close's current step is measured.
 	waitStart uint32
 }
 
@@ -53,7 +53,8 @@ func (c *conn) drain() {
 	c.flushAsync()
 }
 
-// refuseLocked stops accepting streams.
+// refuseLocked sends the second GOAWAY of a graceful close, which names the last accepted stream. Later streams are
+// refused.
 func (cl *closing) refuseLocked(c *conn) {
 	if cl.step != stepAnnounced {
 		return

@@ -31,7 +31,7 @@ type conn struct {
 	// copyOutput is set if all output must be copied into one buffer before it is written. Otherwise a layer such
 	// as TLS would make a separate write for each piece.
 	copyOutput bool
-	// heardAt is the server tick at which input last arrived.
+	// heardAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
 	heardAt atomic.Uint32
 
 	// The reader goroutine (receive.go) owns the fields between here and mu.
@@ -49,17 +49,19 @@ type conn struct {
 	recvWindow int
 	// owedWindow counts the bytes received since the last WINDOW_UPDATE.
 	owedWindow int
-	// idleFrames counts the consecutive frames that made no progress.
+	// idleFrames counts the consecutive frames that advance no call, such as SETTINGS or empty DATA frames. See
+	// maxIdleFrames.
 	idleFrames int
 	// freeResets is how many more RST_STREAM frames the client may send before they count toward maxIdleFrames. Each
 	// stream that the client opens allows one more.
 	freeResets int
-	// idleSince is the server tick at which the first frame counted in idleFrames arrived.
+	// idleSince is when the current run of frames without progress (idleFrames) began, as a value of Server.ticks.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
 	newCalls []*Call
-	// ready holds the calls that can be started.
+	// ready holds the calls that have received enough to start: the whole request for a unary call, or the headers for
+	// a stream or an HTTP request.
 	ready []*Call
 	// heardClosing is set when the client has acknowledged closingPing.
 	heardClosing bool
@@ -69,7 +71,8 @@ type conn struct {
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room is signaled when waitForRoom may proceed.
+	// room wakes the connection's reader, which blocks in waitForRoom while there is too much unwritten output or too
+	// many canceled calls still run.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
@@ -224,8 +227,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked stops counting the call's request against the connection's limits. It subtracts the request's bytes
-// from c.unfinished. If the call has an upload turn or is waiting for one, it gives that up (see [uploads]).
+// releaseLocked stops counting the memory of the call's request against the connection's limits. The call also gives up
+// its permission to send a large request, or its place in the queue for that permission (see [uploads]).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

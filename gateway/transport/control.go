@@ -123,8 +123,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// The stream was never opened. The reset counts toward maxIdleFrames only if the client has already reset this
-		// stream or a higher one.
+		// The client has sent RST_STREAM for a stream that it never opened. If it has already reset this stream or a
+		// higher one, count the frame as making no progress (see maxIdleFrames).
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -134,7 +134,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	if c.freeResets > 0 { // One reset per opened stream is exempt from maxIdleFrames.
+	// The client may send one RST_STREAM per opened stream without it counting toward maxIdleFrames.
+	if c.freeResets > 0 {
 		c.freeResets--
 		return nil
 	}

@@ -9,13 +9,13 @@ const maxCorkDelay = 5 * time.Millisecond
 // a connection. The caller first calls Cork on each of these streams, to announce that the stream is about to send. The
 // connection then holds their messages back, and sends them in one write after the last stream's Uncork.
 type Corker interface {
-	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked. While no stream is
-	// corked, SendMsg writes at once.
+	// UseCorks makes SendMsg hold back small messages while any stream of the connection is between Cork and Uncork.
+	// At other times, SendMsg writes at once.
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has
-	// ended.
+	// Cork announces that the stream is about to send, so the connection holds back small messages until Uncork. Any
+	// goroutine may call it, even after the stream has ended.
 	Cork()
 	// Uncork undoes Cork, and does nothing if the stream is not corked. Uncorking the last corked stream of a
 	// connection writes the held messages.
@@ -24,12 +24,12 @@ type Corker interface {
 
 var _ Corker = (*serverStream)(nil)
 
-// corks tracks the streams of a connection that have announced that they are about to send (see [Corker]). conn.mu
-// guards it.
+// corks tracks the corked streams of a connection. A stream calls [Corker.Cork] before it sends, so that the messages
+// of several streams leave in one write. conn.mu guards the fields.
 type corks struct {
-	// count is the number of corked calls.
+	// count is the number of streams that have called Cork and are still corked.
 	count int
-	// holding is set while messages are held back in the output.
+	// holding is set while the connection delays writing messages, until the last stream's Uncork or the timer.
 	holding bool
 	// timer flushes the output after maxCorkDelay at the latest.
 	timer *time.Timer

@@ -10,7 +10,7 @@ import (
 // deadlines enforces the deadlines of a connection's calls. A single timer is set to the earliest deadline. Most calls
 // end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
-	next    time.Time // when the timer fires; zero if it is not set
+	next    time.Time // earliest time for the next scan for expired calls; see scanPause
 	rest    time.Time // earliest time for the next scan of the calls
 	timer   *time.Timer
 	stopped bool
@@ -46,8 +46,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. It also checks the time limits that were set with OnEnd. A call that
-// has passed only its time limit keeps running, and its OnEnd callback receives ErrTimeLimit.
+// expire ends the calls whose deadline has passed. It also checks each call's time limit, which [Call.OnEnd] sets.
+// Unlike a deadline, a time limit does not end the call. It only runs the OnEnd callback with ErrTimeLimit.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -66,7 +66,7 @@ func (c *conn) expire() {
 		case passed(s.deadline) && s.running:
 			s.expired = true
 			expired = append(expired, s)
-		case passed(s.deadline): // No handler is running the call.
+		case passed(s.deadline): // No handler is running that could end the call, so end it here.
 			s.expired = true
 			s.endLocked(status.FromContextError(context.DeadlineExceeded))
 		default:

@@ -36,7 +36,7 @@ type field struct {
 	kind        fieldKind
 	// timeout is the parsed value of a fieldTimeout. It is negative if the value is malformed.
 	timeout time.Duration
-	// raw is the encoded value. It is set for the fields in decoder.recent.
+	// raw is the value in its HPACK encoding. It is set only if the decoder caches the field (decoder.recent).
 	raw string
 }
 

@@ -50,7 +50,7 @@ const (
 const (
 	// maxWindow is the largest valid window.
 	maxWindow = 1<<31 - 1
-	// defaultWindow is the initial size of a window.
+	// defaultWindow is the initial size of an HTTP/2 flow-control window, in bytes.
 	defaultWindow = 1<<16 - 1
 	maxStreamID   = 1<<31 - 1
 	// minMaxFrame and maxMaxFrame are the bounds of settingMaxFrame.

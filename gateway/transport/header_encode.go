@@ -22,10 +22,11 @@ import (
 type encoder struct {
 	// tableLen counts the entries that the encoder has inserted into the client's HPACK dynamic table.
 	tableLen int
-	// typeAt and okAt are the positions of the content type and of the OK status in the client's table.
-	// Positions count from 1, in the order of insertion. 0 means that the field has not been inserted yet.
+	// typeAt and okAt are the positions of the content-type and OK status header fields in the client's HPACK dynamic
+	// table. Positions count from 1, in the order of insertion. 0 means that the field has not been inserted yet.
 	typeAt, okAt int
-	// literalsOnly is set if the client's table is smaller than the default. The encoder then uses no table.
+	// literalsOnly is set if the client's HPACK dynamic table is smaller than the default. The encoder then does not
+	// use that table.
 	literalsOnly bool
 	// announceSize is set if the next block must announce a table size of zero.
 	announceSize bool
@@ -197,7 +198,7 @@ func isSent(name string) bool {
 // detailsField is the header field that carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText limits the text of a status, before percent-encoding.
+// maxText limits the message of a gRPC status, in bytes before percent-encoding.
 const maxText = 4 << 10
 
 // appendStatus appends a status, using at most room bytes for its text and details. The text is truncated to

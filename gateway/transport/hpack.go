@@ -19,7 +19,7 @@ const (
 	tableBytes = 4096
 	// tableSlots is the maximum number of entries in the dynamic table: each entry counts as at least 32 bytes.
 	tableSlots = 128
-	// entryOverhead is the size of an entry without its name and value.
+	// entryOverhead is the number of bytes that HPACK counts for a header field in addition to its name and value.
 	entryOverhead = 32
 
 	// recentSlots is the size of the cache of recent literal fields. recentBytes limits the size of a field in

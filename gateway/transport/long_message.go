@@ -123,7 +123,7 @@ func (s *Call) endedErr() error {
 	return status.FromContextError(err).Err()
 }
 
-// endLongLocked ends a unary call that has used SendLong.
+// endLongLocked ends a unary call whose answer is sent in parts (see [SendLong]).
 func (s *Call) endLongLocked(err error) {
 	if err == nil && s.longMessage.left > 0 {
 		err = status.Error(codes.Internal, "transport: the message is shorter than its declared length")

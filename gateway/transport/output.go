@@ -6,7 +6,7 @@ import "google.golang.org/grpc/mem"
 // data are copied into one buffer. Large pieces are written from their own memory, without a copy.
 
 const (
-	// copiedBytes is the size of the largest piece that is copied into the output buffer.
+	// copiedBytes is the size up to which message data is copied into the connection's output buffer.
 	copiedBytes = 512
 	// maxPooledOutput is the capacity above which an output buffer is not reused. It must be large enough for a write
 	// of maxOutput bytes.
@@ -43,7 +43,7 @@ type reference struct {
 	at int
 }
 
-// output holds the data of the next write.
+// output holds the data for the next write to the connection.
 type output struct {
 	b          []byte
 	references []reference
@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the output and takes ownership of p.buffer. If p has no data, nothing is sent for it, but
-// p.buffer is not freed until the output has been written.
+// add appends p to the data of the next write, and takes ownership of p.buffer. If p.data is empty, add only arranges
+// for p.buffer to be freed after that write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

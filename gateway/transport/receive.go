@@ -14,7 +14,7 @@ import (
 
 // headerBlock collects a header block that spans several frames.
 type headerBlock struct {
-	stream uint32 // 0 if no block is being collected
+	stream uint32 // the stream's ID, or 0 if no header block is in progress
 	flags  byte
 	b      []byte
 }
@@ -35,7 +35,9 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		if c.heardClosing { // All streams that the client opened before it acked closingPing are now registered.
+		// The client has acknowledged the ping after GOAWAY, and its earlier streams are registered. Refuse new
+		// streams.
+		if c.heardClosing {
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -139,7 +141,8 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// countIdle counts a frame that makes no progress. Too many in a row end the connection.
+// countIdle counts a frame that advances no request, such as SETTINGS or an empty DATA frame. Too many in a row
+// end the connection.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
@@ -327,7 +330,8 @@ func (c *conn) admit(s *Call) *status.Status {
 // maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed records that the client has sent the whole request.
+// completed handles the end of the client's data for call s. It ends a streaming call's input, or marks a unary call as
+// ready to start.
 func (c *conn) completed(s *Call) {
 	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
@@ -426,7 +430,7 @@ func (c *conn) beginLocked(s *Call) bool {
 	return true
 }
 
-// runLocked records that a handler is about to receive the call.
+// runLocked marks the call as running, just before its handler starts.
 func (c *conn) runLocked(s *Call) {
 	c.releaseLocked(s)
 	s.running = true

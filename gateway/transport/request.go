@@ -39,7 +39,8 @@ type request struct {
 	http bool
 }
 
-// A connection caches up to maxCachedRequests requests. A header list larger than maxCachedBytes is not cached.
+// A connection caches up to maxCachedRequests parsed header lists (see [request]). A header list larger than
+// maxCachedBytes is not cached.
 const (
 	maxCachedRequests = 8
 	maxCachedBytes    = 4 << 10

@@ -23,14 +23,15 @@ type sender struct {
 	out *output
 	// writing is set while a goroutine writes. That goroutine also writes any output that is added meanwhile.
 	writing bool
-	// flushPending is set while flushSoon is about to write.
+	// flushPending is set while flushSoon yields to other goroutines, before it writes the pending output.
 	flushPending bool
 	// writeClosed is set once the sending side is shut down. Any later output must be dropped: a write would fail,
 	// and that failure would close the connection before the client has read everything.
 	writeClosed bool
-	// progressAt is the last tick at which the output made progress.
+	// progressAt is the value of Server.ticks when sending to the client last made progress. Config.WriteTimeout is
+	// measured from it.
 	progressAt uint32
-	// backlog measures the socket's send queue.
+	// backlog queries the kernel for the size of the socket's send queue.
 	backlog backlog
 	// backlogBytes is the last measured size of the socket's send queue.
 	backlogBytes int64
@@ -48,9 +49,11 @@ type sender struct {
 	ackTimer *time.Timer
 	// sentSincePing is set if a call has sent anything since the client's last ping.
 	sentSincePing bool
-	// probePending is set while the ack of a windowProbe ping is delayed.
+	// probePending is set while the server delays its ack of a ping that a grpc-go client sent to size its flow-control
+	// windows (see windowProbe).
 	probePending bool
-	// probeAckEnd is the output offset just past the latest ack of a windowProbe ping.
+	// probeAckEnd is the offset in the connection's output just past the latest ack of a flow-control ping (see
+	// windowProbe).
 	probeAckEnd int64
 	corks       corks
 
@@ -95,8 +98,8 @@ func (c *conn) maySkipLineLocked() bool {
 	return c.outputLen() < maxOutput
 }
 
-// sendQueueLocked sends the first few frames that are queued for a call. If data remains, the call must take turns with
-// other calls to send it (see c.line).
+// sendQueueLocked sends the first few frames that are queued for a call. To send any remaining data, the call waits in
+// c.line, the connection's round-robin queue.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lineElem != nil {
 		return
@@ -150,7 +153,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	return true
 }
 
-// pumpLocked sends data for the calls in c.line, round-robin, one frame at a time.
+// pumpLocked sends the queued data of the calls that wait to send (c.line), round-robin, one frame at a time.
 func (c *conn) pumpLocked() {
 	for c.line.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
 		s := c.line.Front().Value.(*Call)
@@ -251,7 +254,8 @@ func (c *conn) write(wait bool) {
 // writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		// Hand long writes to a new goroutine, so that they do not hold up the reader or a handler.
+		// If writing may take long, continue on a new goroutine. The caller may be the connection's reading goroutine
+		// or an RPC handler, and these have other work.
 		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {

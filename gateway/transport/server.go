@@ -100,7 +100,8 @@ func or[T comparable](field *T, value T) {
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
 // need.
 type Server struct {
-	// maxCorkDelay defaults to the constant of the same name. Tests override it.
+	// maxCorkDelay limits how long a message may wait to share a write with other streams. It is a field so that tests
+	// can override the constant maxCorkDelay.
 	maxCorkDelay time.Duration
 
 	cfg Config

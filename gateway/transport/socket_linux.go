@@ -20,7 +20,7 @@ type socket struct {
 
 	// getBuffer returns the buffer for a read.
 	getBuffer func() []byte
-	// putBuffer releases the buffer if the read found no data.
+	// putBuffer releases the buffer from getBuffer. It is called when a read would block.
 	putBuffer func()
 	readFunc  func(fd uintptr) bool
 	read      int

@@ -11,7 +11,7 @@ const shortTimeoutDivisor = 12
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
-	streamed := 0 // unread bytes of the stalled calls that have no budget
+	streamed := 0 // unread bytes of stalled streaming calls and LongMessages
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.unbudgetedBytesLocked()
@@ -55,7 +55,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns the number of ticks since the client last read any of the call's data.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.lineElem != nil { // The call is waiting behind other calls, so measure the progress of the whole connection.
+	if s.lineElem != nil { // The call is waiting for its turn to send, so measure the progress of the whole connection.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
@@ -67,7 +67,7 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 	return now - moved
 }
 
-// reportStalled cancels the calls that resetStalledLocked has reset, and reports them.
+// reportStalled cancels the calls that resetStalledLocked has reset, and passes their method names to Config.Stalled.
 func (c *conn) reportStalled(stalled []*Call) {
 	for _, s := range stalled {
 		s.cancelHandler(context.Canceled)

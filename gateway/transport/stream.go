@@ -22,7 +22,8 @@ type incoming struct {
 	// fields current, at and charged.
 	current []byte
 	at      int
-	// charged is the number of bytes that this stream has added to conn.unfinished.
+	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
+	// incomplete messages.
 	charged int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
@@ -170,7 +171,8 @@ func (in *incoming) take(wait bool) error {
 	return nil
 }
 
-// consumedLocked counts n bytes as consumed. Once a quarter of the window is consumed, it reopens the window.
+// consumedLocked counts n received bytes as consumed. Once they add up to a quarter of the stream's flow-control
+// window, it sends a WINDOW_UPDATE.
 func (in *incoming) consumedLocked(n int) {
 	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
 		in.window += in.owedWindow
@@ -277,8 +279,8 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. A handler that limits the time of each send can use it to avoid
-// starting a timer for a send that will not block.
+// Readier reports whether a stream can send without blocking. A Server's streams implement it. A handler with a send
+// timeout can use it to avoid starting a needless timer.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -122,8 +122,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The call needs a wider flow-control window, which it gets only with an upload turn (see [uploads]). If no turn is
-	// free, queue the call once the client has used half of the current window.
+	// The call needs a wider flow-control window, but only a limited number of calls may have one (see [uploads]).
+	// If this call must wait for its turn, queue it once the client has used half of the current window.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
@@ -159,7 +159,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 		c.mu.Unlock()
 		return false
 	}
-	// Allocate nothing beyond the granted window.
+	// Allocate no more than the stream's flow-control window allows the client to send.
 	room := max(n, min(totalSize, maxAllocRatio*n, n+s.recvWindow-s.neededWindow))
 	grown := room - int(s.heldBytes)
 	most := maxIncompleteBytes
@@ -184,7 +184,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 type uploads struct {
 	// active counts the calls that have permission to upload. bytes is the total announced length of their requests.
 	active, bytes int
-	waiting       list.List // of *Call
+	waiting       list.List // of *Call; the calls that wait for permission to upload
 }
 
 // hasRoom reports whether the limits allow the upload of s to start in addition to the active uploads.

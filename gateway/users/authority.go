@@ -111,10 +111,11 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check identifies the caller and applies a rule. It uses this member's users and roles, which may be stale.
+// Check identifies the caller and checks its permission with the given [Rule]. It uses this member's users and roles,
+// which may be stale.
 //
-// Unlike Write, it does not retry if the users have changed. Use it for requests that return only local data, and for
-// requests that etcd also checks only once.
+// Unlike [Authority.Write], it does not retry if the users have changed. Use it for requests that return only local
+// data, and for requests that etcd also checks only once.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -140,23 +141,23 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read is like Write, but for reads. fn must not return evaluate.ErrRecordsChanged after it has sent anything to the
-// client.
+// Read is like [Authority.Write], but for reads. evaluate.ErrRecordsChanged makes Read retry, so fn must not return
+// that error after it has sent anything to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token has a newer auth revision than by.State, for example because another cluster issued it. As in
-			// etcd, such a token permits writes but not reads.
+			// The token's auth revision is newer than that of this member's users and roles, for example because
+			// another cluster issued it. As in etcd, such a token permits writes but not reads.
 			err = auth.ErrAuthOldRevision
 		}
 		return err
 	}, fn)
 }
 
-// run implements Write and Read. If the rule refuses the request, run fetches the latest users and checks once more,
-// because this member might not have applied a newly granted permission yet. If trustRefusal is set, the first refusal
-// is final.
+// run implements Write and Read: it checks the caller's permission, and then performs the request. If permission is
+// denied, run fetches the latest users and roles and checks once more. This member might not have applied a newly
+// granted permission yet. If trustRefusal is set, the first denial is final.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

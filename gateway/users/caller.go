@@ -94,7 +94,7 @@ func (c Caller) Recheck(may Rule) error {
 		return nil
 	}
 	if !c.State.Enabled() {
-		// Authentication was off, so the caller's credentials were ignored. Identify the caller now.
+		// Authentication was off when c was created, so the caller's credentials were ignored. Identify the caller now.
 		now, err := c.authority.identify(c.call, st)
 		if err != nil {
 			return err

@@ -42,7 +42,7 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 	return &view{each, done}, nil
 }
 
-// bulk describes a revision with a bulk delete. Its spans cover the deleted keys.
+// bulk describes a revision that contains a bulk delete. bulk.spans holds key ranges that cover the deleted keys.
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
@@ -50,9 +50,9 @@ type bulk struct {
 	ready  atomic.Bool
 	events keyedEvents
 	err    error
-	// large is set if the events are too large to keep in memory.
+	// large is set if the revision's events are too large to keep in memory.
 	large bool
-	// touched is set if the deleted keys overlapped a watched span. Hub.mu guards it.
+	// touched is set if the bulk delete overlapped a watched key range, so its events must be loaded. Hub.mu guards it.
 	touched bool
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -61,7 +61,7 @@ type bulk struct {
 	// if no watcher needs them.
 	view    *view
 	loading bool
-	// waiting holds the streams to wake when ready is set.
+	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
 	waiting []*Stream
 }
 
@@ -84,7 +84,8 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Ignore the error: Hub.readBulk tries again to pin a view when the events are needed.
+		// Ignore the error: Hub.readBulk tries again to open a read view of the store when a watcher needs the delete
+		// events.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -132,7 +133,8 @@ func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return
 	}
-	h.hasPendingBulks.Store(false) // Reset the flag first, so that a concurrent addition sets it again.
+	// Clear the flag first, so that a bulk delete that is queued concurrently sets it again.
+	h.hasPendingBulks.Store(false)
 	h.bulksMu.Lock()
 	all := h.pendingBulks
 	h.pendingBulks = nil
@@ -280,7 +282,7 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	return true, nil
 }
 
-// isWaiting reports whether w is waiting for events to be loaded.
+// isWaiting reports whether w is waiting for the hub to load a bulk delete's events from the store.
 func (w *Watcher) isWaiting() bool {
 	if w.awaitedBulk != nil && w.awaitedBulk.ready.Load() {
 		w.awaitedBulk = nil

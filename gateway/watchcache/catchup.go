@@ -100,7 +100,7 @@ func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
-// addToChunk adds e to the chunk if w wants the event. It reports whether e was added.
+// addToChunk appends e to the events that Next will return, if w wants e. It reports whether e was added.
 func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	if !w.wants(e) {
 		return false
@@ -108,7 +108,7 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	s.events = append(s.events, e)
 	s.bytes += e.bytes
 	if w.previous {
-		s.bytes += e.bytes // Assume that the previous value has the same size.
+		s.bytes += e.bytes // Assume that the key's previous value is as large as the event.
 	}
 	return true
 }
@@ -180,8 +180,8 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory appends w's next events to s.events, reading them from the [history] of w's resource. It returns false if
-// w's keys are not all in one resource, or if the history cannot supply w's next revision.
+// readHistory appends w's next events to s.events. It reads them from [history], the cache of one resource's recent
+// events. It returns false if w's keys are not all in one resource, or if that cache cannot supply w's next revision.
 func (s *Stream) readHistory(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)
@@ -218,7 +218,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 	return ok
 }
 
-// errChunkFull stops a read of the store.
+// errChunkFull ends readStore's iteration early, once it has read as many events as fit in one chunk.
 var errChunkFull = errors.New("watchcache: chunk is full")
 
 // readStore reads the next chunk of w's events from the store into s.events, and advances w.next past them.
@@ -235,7 +235,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	to := max(h.source.Closed(), h.window.published.Load())
 	to = min(to, w.next+h.cfg.ChunkRevisions-1)
 	if start := h.window.start.Load(); start >= w.next {
-		to = min(to, start) // Later revisions are in the window.
+		to = min(to, start) // Later revisions are in h.window, the in-memory buffer of recent events.
 	}
 	next := to + 1
 	var last int64

@@ -21,7 +21,7 @@ type Event struct {
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
-	// single is set if the event is not shared, because it was read for a single watcher.
+	// single is set if the event was read for one watcher, and no other watcher uses it.
 	single bool
 
 	// prev is the key's previous version, if known. It is cleared when wireWithPrev is set.
@@ -29,8 +29,8 @@ type Event struct {
 	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
 	// event, wireWithPrev points to Event.wire.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the memory charged to Hub.attachments for this event and its previous value, in bytes. attachments.mu
-	// guards it.
+	// attached is the number of bytes that this event and its previous value count toward the memory limit for previous
+	// values (see [attachments]). attachments.mu guards it.
 	attached int64
 }
 
@@ -84,7 +84,8 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	}
 	prev := e.prev.Load()
 	if prev == nil {
-		// The lock ensures that only the first watcher of e reads from the store. The others reuse the result.
+		// The lock ensures that only the first watcher of e reads the key's previous version from the store. The others
+		// reuse the result.
 		mu := &h.previousMu[e.revision%previousLocks]
 		mu.Lock()
 		defer mu.Unlock()

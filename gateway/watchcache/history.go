@@ -30,7 +30,7 @@ type history struct {
 	bytes atomic.Int64
 }
 
-// add appends events, and drops old ones if there are too many. Only the publisher calls it.
+// add appends events, and drops the oldest ones beyond h.maxEvents. It is called only while Hub.publishMu is held.
 func (h *history) add(events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -80,7 +80,7 @@ func (h *history) dropLocked(n int) {
 	}
 }
 
-// reset drops all events. The history then starts after revision.
+// reset drops all cached events of the resource. From then on, h covers only the revisions above the given one.
 func (h *history) reset(revision int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -88,7 +88,7 @@ func (h *history) reset(revision int64) {
 	h.start = revision
 }
 
-// prepend adds the events of the revisions (base, to] to the front of the history, unless that would leave a gap.
+// prepend inserts the events of the revisions (base, to] before the oldest event in h, unless that would leave a gap.
 func (h *history) prepend(base, to int64, events []*Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -44,7 +44,8 @@ type Config struct {
 	// of WindowBytes. The default is 10,000; a negative value disables preloading.
 	PreloadRevisions int64
 	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. Most of these versions share
-	// their memory with the window. The default is 16 MiB. A small store gets a lower limit.
+	// their memory with the window of recent events. The default is 16 MiB. The limit is lower if the store holds
+	// little data; see recentLimit.
 	PreviousBytes int
 	// Resources, if set, groups keys into resources. Each resource has its own history. If a resource is listed
 	// repeatedly, its objects are cached.
@@ -106,7 +107,7 @@ func orDefault[T int | int64](v *T, def T) {
 	}
 }
 
-// A Stream returns these errors.
+// Errors that the methods of [Stream] return.
 var (
 	// ErrClosed is returned by a Stream after the hub was closed.
 	ErrClosed = errors.New("watchcache: closed")
@@ -114,8 +115,8 @@ var (
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
-// passEvents limits the work of one pass of the hub. The pass ends at the first batch boundary after this many
-// events.
+// passEvents is roughly how many events one call of Hub.appendLocked distributes. The call can exceed this number,
+// because it never splits the events of one Publish.
 const passEvents = 512
 
 // Hub delivers events to watchers. Publish may be called before Start; watchers may be added only after Start.
@@ -270,8 +271,8 @@ func (h *Hub) maybeWake() {
 	}
 }
 
-// Start lets the hub serve watchers. revision is the store's revision, which may be above the last published
-// revision. Start must be called only once.
+// Start lets the hub serve watchers. revision is the store's revision, which may be above the last revision passed to
+// Hub.Publish. Start must be called only once.
 func (h *Hub) Start(source Source, revision int64) {
 	h.bind(source, revision)
 	h.preload()
@@ -290,15 +291,15 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// The sizes of the events are not known in advance. Read backwards in small steps, to avoid reading far beyond the
-	// budget.
+	// The sizes of the events are not known in advance. Read backwards a few revisions at a time, to avoid reading far
+	// more bytes than preload can keep.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
 		part, partSize, err := h.readChanges(first, last, 2*budget)
 		if errors.Is(err, errEventsTooLarge) {
 			if step == 1 {
-				break // Not even one revision fits.
+				break // A single revision exceeds the read's size limit.
 			}
 			step /= 2
 			continue
@@ -477,8 +478,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have grown while h.mu was released, because Hub.join skips to the end of the window if nothing is
-	// watched. No live watcher needs the skipped events, so it is safe to advance h.fanned past them.
+	// h.appended may have grown while h.mu was released, because Hub.join skips all pending events if nothing is
+	// watched. No live watcher needs these events, so it is safe to count them as fanned out.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -492,8 +493,8 @@ func (h *Hub) wakeStreams() {
 // pay off.
 const minFanOut = 8
 
-// announce calls the [Stream.OnFanOut] callback of each stream in h.wakeUps. It does nothing if h.wakeUps has fewer
-// than minFanOut watchers.
+// announce calls the [Stream.OnFanOut] callbacks for the watchers that the hub is about to wake (h.wakeUps). It does
+// nothing if there are fewer than minFanOut such watchers.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.wakeUps {
@@ -520,7 +521,9 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				break // Flush the collected events first, because endBulkLocked may end their spans.
+				// First flush the new events to the logs of their watched spans, because endBulkLocked may end these
+				// spans.
+				break
 			}
 			h.endBulkLocked(at.seg.bulk)
 		}
@@ -559,7 +562,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Free old events. Trim slightly more logs than were just appended to, so that trimming keeps up with appending.
+	// Free old events. Each watched key range has an event log. Trim slightly more of these logs than were just
+	// appended to, so that trimming keeps up.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -601,7 +605,8 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	h.passing = true // Keep skipToTailLocked from advancing h.fanned before the streams are woken.
+	// Keep skipToTailLocked from marking the skipped events as fanned out (h.fanned) before the streams are woken.
+	h.passing = true
 	h.skipToTailLocked()
 }
 
@@ -627,8 +632,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision arranges for s to be woken once h.fanned reaches revision. If s already waits for a lower revision,
-// the call has no effect.
+// wakeAtRevision arranges for s to be woken once the hub has fanned out all events up to revision (see Hub.fanned). If
+// s already waits for a lower revision, the call has no effect.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
@@ -658,7 +663,7 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-// join adds w to its span as an idle watcher. It returns false if w is still behind, that is, if the hub has already
+// join subscribes w to new events on its keys. It returns false if w is still behind, that is, if the hub has already
 // processed revisions that w needs.
 func (h *Hub) join(w *Watcher) bool {
 	h.mu.Lock()

@@ -19,8 +19,8 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	s.nextWork = append(s.nextWork, w)
 }
 
-// ReadLarge calls fn with the events of a Large delivery, in order and in chunks. fn may keep the events but not the
-// slice. If fn returns an error, ReadLarge stops and returns that error.
+// ReadLarge reads a revision that is too large for memory (d.Large is set). It calls fn with the events, in order and
+// in chunks. fn may keep the events but not the slice. If fn returns an error, ReadLarge stops and returns that error.
 //
 // If the revision is already compacted, ReadLarge removes the watcher and returns the compacted revision.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {

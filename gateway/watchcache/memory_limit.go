@@ -21,5 +21,5 @@ func (r *recentLimit) update(storeBytes int64) {
 	r.bytes.Store(max(storeBytes/recentShare, minRecentBytes))
 }
 
-// limit returns the current limit, capped at maxBytes.
+// limit returns the current memory limit in bytes, capped at maxBytes.
 func (r *recentLimit) limit(maxBytes int64) int64 { return min(r.bytes.Load(), maxBytes) }

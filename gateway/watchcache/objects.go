@@ -33,22 +33,22 @@ type objects struct {
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
 
-	// mu guards the fields below. The history's lock may be taken while it is held.
+	// mu guards the fields below. The lock of objects.history may be taken while mu is held.
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
 	// hasTree is set while tree is not nil. It is written under mu, but may be read without the lock.
 	hasTree atomic.Bool
-	// next is the sequence number of the next event to apply.
+	// next is the sequence number, in the resource's [history], of the next event to apply to o.tree.
 	next int64
-	// oldest is the sequence number of the first event that has an entry in o.replaced.
+	// oldest is the sequence number of the event that o.replaced[0] belongs to.
 	oldest int64
 	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
 	// not exist.
 	replaced []*mvccpb.KeyValue
-	// bytes is the memory of the tree and of the replaced versions.
+	// bytes is the memory used by the versions in o.tree and o.replaced.
 	bytes int64
-	// fresh is scratch space.
+	// fresh is a reusable buffer for the events that are about to be applied to the cached objects.
 	fresh []*Event
 }
 
@@ -153,8 +153,8 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// A read needs at most the newest maxUndo entries of o.replaced. Let older entries accumulate, and drop many at
-	// once.
+	// A read at a past revision undoes at most maxUndo changes, so it needs only that many entries of o.replaced. Let
+	// older entries accumulate, and drop many at once.
 	if n := len(o.replaced) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -168,7 +168,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	return true
 }
 
-// forgetLocked drops the previous versions that are kept for the n oldest events.
+// forgetLocked drops the n oldest entries of o.replaced, which holds the version that each recent event replaced.
 func (o *objects) forgetLocked(n int) {
 	for _, was := range o.replaced[:n] {
 		o.growLocked(-objectBytes(was))
@@ -192,7 +192,7 @@ func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.Ke
 	if !ok {
 		return nil, nil, false
 	}
-	changed = changed[:o.next-number] // Omit the events that have not been applied to o.tree yet.
+	changed = changed[:o.next-number] // Omit the events that the cached objects (o.tree) do not reflect yet.
 	return changed, o.replaced[number-o.oldest:], true
 }
 

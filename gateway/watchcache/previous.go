@@ -23,7 +23,7 @@ type previousValues struct {
 	old   map[string]*lastVersion
 }
 
-// lastVersion is a key's newest version; kv is nil after a deletion.
+// lastVersion is an entry of the [previousValues] cache: a key's newest version. kv is nil if the key was deleted.
 type lastVersion struct{ kv *mvccpb.KeyValue }
 
 func (p *previousValues) clear() {
@@ -64,12 +64,12 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory used by the attached previous values. It includes the events themselves, because a.events
-	// keeps them from being garbage collected.
+	// bytes is the memory used by the previous values (PrevKv) attached to events. It includes the events themselves,
+	// because a.events keeps them from being garbage collected.
 	bytes atomic.Int64
 	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64
-	// dropped counts the evicted attachments.
+	// dropped counts the previous values that were evicted from their events.
 	dropped atomic.Int64
 
 	// mu guards the fields below, and the previous values attached to events. No other lock is taken while it is held.
@@ -110,7 +110,8 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Drop previous values in the order in which they were attached. Keep the last one, which is about to be used.
+	// Drop the events' cached previous values (PrevKv), in the order in which they were cached. Keep the last one,
+	// which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

@@ -41,7 +41,9 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	fanned := s.hub.fanned.Load() // Load hub.fanned before w.queued; see invariant 4 in doc.go.
+	// Load the hub's revision first. If w has no queued events afterwards and is idle, it has received everything up to
+	// that revision (invariant 4 in doc.go).
+	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
@@ -73,7 +75,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.minProgress, s.maxShown)
-	fanned := s.hub.fanned.Load() // Load fanned first; see invariant 4 in doc.go.
+	fanned := s.hub.fanned.Load() // Load fanned before checking the watchers (doc.go, invariant 4).
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)
 		fanned = s.hub.fanned.Load()

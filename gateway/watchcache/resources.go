@@ -79,7 +79,7 @@ type resources struct {
 
 	// store serves the reads that miss the cache. Hub.CachingReader sets it.
 	store evaluate.Reader
-	// published points to window.published.
+	// published points to window.published, the revision of the hub's newest batch of events.
 	published *atomic.Int64
 	bytes     atomic.Int64
 	// eventBytes is the part of resources.bytes that the histories use.
@@ -87,7 +87,7 @@ type resources struct {
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
 
-	// byPath is copy-on-write. mu serializes its writers.
+	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
 	// origin is the starting point for new histories: the history of a newly cached resource begins after this
@@ -95,7 +95,7 @@ type resources struct {
 	//
 	// Invariant: every resource that has had an event above origin already has a history.
 	origin int64
-	// created counts the resources that were created.
+	// created counts the resource structs created so far. It supplies resource.serial.
 	created int64
 
 	// ctx is canceled when the hub closes.
@@ -194,8 +194,8 @@ func isEndOf(end, path []byte) bool {
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
 }
 
-// addEvents adds events to the histories of their resources. Only the publisher calls it, before it publishes the
-// events.
+// addEvents adds each event to its resource's buffer of recent events ([history]). Only window.publish calls it, before
+// it publishes the events.
 func (rs *resources) addEvents(events []*Event) {
 	if rs.of == nil {
 		return
@@ -215,13 +215,13 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// invalidate empties the cache of each resource that the bulk delete b touches. A bulk delete adds no events to the
-// resources' histories, so these caches would otherwise be stale. Only the publisher calls invalidate.
+// invalidate drops the cached events and objects of each resource that the bulk delete b touches. They would be stale,
+// because a bulk delete's events are not cached. REQUIRES: Hub.publishMu is held.
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// The bulk delete may also have touched resources that have no cache yet. If such a resource gets a cache
-	// later, its history must start after b.revision.
+	// The bulk delete may also have touched resources that have no cache yet. If such a resource gets a cache later,
+	// its cached events must start after b.revision.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -233,7 +233,8 @@ func (rs *resources) invalidate(b *bulk) {
 	}
 }
 
-// shrinkHistories halves the largest histories until the total size is within the limit for recent events.
+// shrinkHistories halves the largest per-resource event buffers (type history) until their total size is within the
+// memory limit for recent events.
 func (rs *resources) shrinkHistories() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
@@ -284,7 +285,9 @@ func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	return oldest
 }
 
-// reset drops all cached data after the store has jumped to the given revision. Only the publisher calls it.
+// reset drops the cached events and objects of all resources. Caching starts again after the given revision.
+//
+// REQUIRES: Hub.publishMu is held.
 func (rs *resources) reset(revision int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -295,8 +298,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend inserts older events at the front of their resources' histories. The events cover the revisions in
-// (base, to]. The publisher calls prepend once.
+// prepend inserts older events before each resource's cached events. The older events cover the revisions in
+// (base, to]. It is called once. REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
 		return
@@ -320,7 +323,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	}
 }
 
-// hit records a read from memory.
+// hit counts a cache hit for r, and marks r as recently read.
 func (rs *resources) hit(r *resource) {
 	r.lastRead.Store(rs.clock.Add(1))
 	r.hits.Add(1)
@@ -424,7 +427,8 @@ func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	return cachingReader{store, &h.resources}
 }
 
-// canServe reports whether a read at the given revision may be served from the cache.
+// canServe reports whether the cache may serve a read at revision. The revision must be published to the cache, and not
+// compacted.
 func (cr cachingReader) canServe(revision int64) bool {
 	return revision <= cr.rs.published.Load() && revision >= cr.Compacted()
 }

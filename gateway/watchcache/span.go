@@ -10,9 +10,9 @@ type span struct {
 	key, end  []byte // as in Watch.Key and Watch.End
 	maxEvents int
 
-	// fresh holds new events until flush moves them to the log. Hub.mu guards it.
+	// fresh holds new events until flush appends them to span.log. Hub.mu guards it.
 	fresh []*Event
-	// listed is set while the span is in Hub.logs. Hub.mu guards it.
+	// listed is set while the span is in Hub.logs, the queue of spans to trim old events from. Hub.mu guards it.
 	listed bool
 	// spare is an empty slice that takeIdleLocked reuses, to save an allocation. The hub's goroutine owns it.
 	spare []*Watcher
@@ -27,18 +27,18 @@ type span struct {
 	log  []*Event
 	head int
 	base int64
-	// idle holds the watchers that have read the whole log.
+	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round counts how often takeIdleLocked has emptied sp.idle. A watcher whose Watcher.round is lower than this
-	// count is no longer in sp.idle.
+	// round is the generation number of sp.idle. takeIdleLocked increments it when it empties sp.idle. So a watcher
+	// with a lower Watcher.round is no longer in sp.idle.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
 	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
 	// themselves.
 	ended bool
-	// endedAt is the revision up to which events had been added to the log when the hub ended the span. Watchers must
-	// read later events from elsewhere. endedAt is valid only if sp.ended is set.
+	// endedAt is the last revision that the span's log covered when the hub removed the span. Watchers must catch up on
+	// later events by themselves. endedAt is valid only if sp.ended is set.
 	endedAt int64
 }
 
@@ -135,8 +135,10 @@ func (sp *span) dropLocked(n int) {
 	}
 }
 
-// parkLocked makes w idle, and clears the log if all watchers are idle. REQUIRES: w has read the
-// whole log.
+// parkLocked adds w to the span's idle watchers, which wait for new events. If all watchers are then idle, it clears
+// the span's event log.
+//
+// REQUIRES: w has read the whole event log.
 func (sp *span) parkLocked(w *Watcher) {
 	w.cursor = sp.endSeqLocked()
 	w.round, w.place = sp.round, len(sp.idle)

@@ -16,7 +16,7 @@ type Watch struct {
 	// Key and End select the keys, as in etcd. End is exclusive. An empty End means only Key, and "\x00" means all keys
 	// from Key on. The caller must not modify the slices afterwards.
 	Key, End []byte
-	// Start is the first revision. Zero means the revision after the current one.
+	// Start is the first revision to watch. Zero means the revision after the current one.
 	Start int64
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
@@ -45,21 +45,23 @@ type Watcher struct {
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set when the watcher has read all events in span.log. When new events arrive, the hub adds the watcher to
-	// Stream.inbox. The stream clears idle only when it takes the watcher out of the inbox.
+	// idle is set when the watcher has read all events in its log (span.log). When new events arrive, the [Hub] queues
+	// the watcher in Stream.inbox. idle stays set until the [Stream] takes the watcher out of that queue.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
 	awaitedBulk *bulk
-	// large is the watcher's next revision if that revision is too large to hold in memory. Otherwise it is 0.
+	// large is the next revision to deliver, if its events do not fit in memory. Otherwise it is 0.
 	large int64
 
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards this field and the next two.
 	cursor int64
-	// round is the value of span.round when the watcher last became idle.
+	// round is a copy of span.round from when the watcher last became idle. span.round increases each time the span's
+	// list of idle watchers is emptied.
 	round uint64
-	// place is the watcher's index in span.idle. It is valid only while the watcher's round equals span.round.
+	// place is the watcher's index in span.idle. It is valid only until that slice is emptied, that is, while
+	// Watcher.round equals span.round.
 	place int
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
@@ -107,8 +109,8 @@ const (
 	More
 )
 
-// maxSteps limits the work of one call of Next. At the limit, Next returns More. Visiting a live watcher is one step.
-// Visiting a watcher that is behind counts as several.
+// maxSteps limits the work of one call of Next. At the limit, Next returns [More]. Serving an up-to-date watcher is one
+// step. Serving a watcher that is catching up counts as several.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
@@ -124,11 +126,11 @@ type Stream struct {
 	watchers []*Watcher
 	// behind counts the watchers that are catching up, and so are not attached to a span.
 	behind int
-	// work[workAt:] holds the watchers left in this cycle.
+	// work[workAt:] holds the watchers that Next has yet to serve in its current cycle over the watchers.
 	work   []*Watcher
 	workAt int
-	// nextWork holds the watchers of the next cycle. A watcher that is not idle appears exactly once: in s.work,
-	// s.nextWork or s.inbox.
+	// nextWork holds the watchers that Next serves once s.work is exhausted. A watcher that is not idle (see
+	// Watcher.idle) appears exactly once: in s.work, s.nextWork or s.inbox.
 	nextWork []*Watcher
 
 	// maxShown is the highest revision that the stream has reported to its client in any response.
@@ -138,15 +140,15 @@ type Stream struct {
 	// minProgress is the lowest revision that can answer the oldest pending progress request. It is 0 if no request is
 	// pending.
 	minProgress int64
-	// lastRequested is the lowest revision that can answer the newest progress request. If several requests are
-	// pending, it may be above minProgress, which belongs to the oldest request.
+	// lastRequested is the revision that the stream must reach before it answers the client's newest progress request.
+	// It may be above minProgress, the corresponding revision for the oldest pending request.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
 	// barrier, if not 0, is a revision at which each watcher waits for the others. When all have reached it, progress
 	// can be reported. See progress.go.
 	barrier int64
-	// hasWaiters is set if a watcher may be waiting for the events of a bulk delete.
+	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
 
 	// events is the buffer that holds the Events of the last Delivery.
@@ -156,7 +158,8 @@ type Stream struct {
 	// pendingEvents is the number of events in the last Delivery. They count as pending in the hub's metrics until
 	// finishDelivery counts them as sent.
 	pendingEvents int64
-	// hits and recent are scratch space.
+	// hits is a reusable buffer for the events found in a watcher's key range. recent is a reusable buffer for a
+	// resource's cached events.
 	hits   []keyedEvent
 	recent []*Event
 
@@ -181,11 +184,11 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether [Stream.Next] has another watcher to serve in its current cycle (see [Stream]). It returns
-// false if that watcher is still catching up.
+// InCycle reports whether [Stream.Next] has another watcher to serve in its current pass over the watchers. It returns
+// false if the next watcher is still catching up on past events.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
-// Wake returns a channel that fires when Next may have work, and after Poke.
+// Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
 func (s *Stream) Wake() <-chan struct{} { return s.wake }
 
 // Poke wakes the stream's goroutine, now or when it next waits. Any goroutine may call it at any time.
@@ -411,8 +414,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone two kinds of watchers to the next cycle: those that have reached s.barrier and wait for the other
-		// watchers, and those that wait for the events of a bulk delete.
+		// Leave two kinds of watchers for the next cycle. Some have reached revision s.barrier, and wait for the others
+		// so that progress can be reported. Some wait for the events of a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -430,7 +433,9 @@ func (s *Stream) beginCycle() bool {
 // read adds w's next events from the log of its span to s.events. It returns the revision of the last event added.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	fanned := s.hub.fanned.Load() // Load fanned before reading the log; see invariant 4 in doc.go.
+	// Load Hub.fanned before reading sp.log, so that the log already has the span's events up to that revision. See
+	// invariant 4 in doc.go.
+	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {
 		sp.mu.Unlock()
@@ -475,7 +480,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	return revision
 }
 
-// fallBehind marks w as behind, so that it catches up by itself.
+// fallBehind marks w as lagging, and schedules it to catch up on the events that it has missed.
 func (s *Stream) fallBehind(w *Watcher) {
 	s.behind++
 	s.hub.behind.Add(1)

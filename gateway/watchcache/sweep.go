@@ -13,7 +13,7 @@ func (h *Hub) Sweep() {
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
 		// The cache is full, so it may have ignored the events of resources that did not fit. If such a resource is
-		// cached later, its history must not start before the current revision.
+		// cached later, its cached events must not start before the current revision.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -37,7 +37,8 @@ func (h *history) retire() (last int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.dropLocked(len(h.events) - h.head)
-	// h gets no further events, but a reader may still have a pointer to it. Make all further reads fail.
+	// This event history gets no further events, but a reader may still have a pointer to it. Move its start past all
+	// revisions, so that further reads fail.
 	last, h.start = h.start, math.MaxInt64
 	return last
 }

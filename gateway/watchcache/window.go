@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// segmentBatches is how many batches a segment holds at most.
+// segmentBatches is the maximum number of event batches in one [segment] of the window of recent events.
 const segmentBatches = 256
 
 // batch holds the events of one call to Publish, and the store's revision after those events. A batch contains only
@@ -20,22 +20,22 @@ type batch struct {
 	revision int64
 }
 
-// segment is a piece of the window. The publisher appends to the last segment. A reader needs a lock only to find its
-// first segment, and then follows segment.next.
+// segment is a node in the linked list of recent events (the [window]). New events are appended to the last segment. A
+// reader needs a lock only to find its first segment, and then follows segment.next.
 type segment struct {
 	// base is the revision just before the segment. The segment's events are above base, and all earlier events are at
 	// or below it.
 	base    int64
 	batches [segmentBatches]batch
-	// n is the number of batches that may be read. It is final once segment.next is set.
+	// n is the number of elements of segment.batches that readers may use. It is final once segment.next is set.
 	n    atomic.Int32
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the segment's bulk delete, or nil. It may be read only once segment.n is positive. A segment with a bulk
-	// delete has only one batch. That batch holds the revision's other events, if there are any.
+	// bulk is the segment's bulk delete, or nil. It must not be read until segment.n is positive. A segment with a bulk
+	// delete has only one batch, which holds any other events of the delete's revision.
 	bulk *bulk
 	// bytes is the segment's size, and events is its number of events. The publisher updates both fields. If the
 	// segment holds a bulk delete, window.grow updates them too.
@@ -48,7 +48,7 @@ type keyedEvent struct {
 	place int
 }
 
-// keyedEvents holds the events of a segment, sorted by key and then by position.
+// keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
 type keyedEvents []keyedEvent
 
 // byKey returns the segment's events sorted by key. REQUIRES: seg.next is set, so the segment is complete.
@@ -110,16 +110,16 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 	return dst
 }
 
-// window holds the recent batches in order.
+// window buffers the recently published events of all keys, in revision order.
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
 	// recent is the window's soft size limit, which scales with the store's size. Above this limit, the window drops
 	// old events that the hub has already read.
 	recent *recentLimit
-	// fanned points to [Hub.fanned]. The hub has read all events up to that revision.
+	// fanned points to [Hub.fanned]. The Hub has already read all events up to that revision from this window.
 	fanned *atomic.Int64
-	// bytes and events count the window's contents. The publisher writes them.
+	// bytes is the size of the window's contents, and events is the number of its events.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
 	published atomic.Int64
@@ -129,7 +129,8 @@ type window struct {
 	last *segment
 	// onEvents, if set, is called with events before they are published.
 	onEvents func(events []*Event)
-	// onBulk, if set, is called before a bulk delete is published, and after onEvents.
+	// onBulk, if set, is called before a bulk delete is published. If the same batch has events, onEvents is called
+	// first.
 	onBulk func(b *bulk)
 
 	// mu guards segments. It is held only briefly, and no other lock is taken meanwhile.
@@ -137,9 +138,10 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch and reports whether it began a new segment. bulkDelete is nil for an ordinary batch.
+// publish appends a batch of events to the window, and reports whether it began a new [segment]. bulkDelete is nil for
+// an ordinary batch.
 //
-// REQUIRES: the caller is the publisher, and reset has been called.
+// REQUIRES: Hub.publishMu is held, and reset has been called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (extended bool) {
 	before := w.published.Load()
 	// Skip the events of revisions that are already published.
@@ -186,8 +188,8 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return extended
 }
 
-// limit returns the window's soft size limit. Above this limit, the window drops old events that the hub has already
-// read.
+// limit returns the soft size limit of the window of recent events, in bytes. Above it, the window drops old events
+// that have already been fanned out to watchers.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
@@ -198,7 +200,8 @@ func (w *window) isFullLocked(oldestEnd int64) bool {
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend adds a segment after seg, and drops old segments while the window exceeds its limit.
+// extend appends an empty [segment] after seg, for the events above revision base, and returns it. It drops the oldest
+// segments while the window is full.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -251,8 +254,10 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, last] at the front of the window. It does nothing unless the window starts right
-// after revision last. It reports whether it inserted anything. Only the publisher calls it.
+// prepend inserts the events of the revisions (base, last] before the oldest event in w, and reports whether it did.
+// It does nothing unless w starts right after revision last.
+//
+// REQUIRES: Hub.publishMu is held.
 func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -289,8 +294,8 @@ func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	return true
 }
 
-// find returns the position of the first batch that may hold the given revision. ok is false if the window does
-// not reach back that far.
+// find returns the position of the first [batch] of events that may include revision from. ok is false if that
+// revision is older than the window of recent events.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -338,7 +343,7 @@ func (p *position) next() *batch {
 	}
 }
 
-// more reports whether there is a batch at p.
+// more reports whether the window has more event batches to read from position p.
 func (p *position) more() bool {
 	return p.i < int(p.seg.n.Load()) || p.seg.next.Load() != nil
 }

@@ -24,7 +24,7 @@ type version[T any] struct {
 	removed bool
 }
 
-// NewModel returns the model of a new store.
+// NewModel returns a Model of an empty store at revision 1.
 func NewModel[T any](convert func(Item) T) *Model[T] {
 	return &Model[T]{Revision: 1, convert: convert, versions: map[string][]version[T]{}}
 }
