@@ -21,7 +21,8 @@ import (
 const (
 	// renewalRate is the number of lease renewals per second in measureReads.
 	renewalRate = 50
-	// apiRate is the number of mixed calls per second (see apiserver.Server.Mixed).
+	// apiRate is the number of calls per second to kube-apiserver. They mix reads and writes (see
+	// apiserver.Server.Mixed).
 	apiRate = 200
 )
 

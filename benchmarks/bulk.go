@@ -408,7 +408,7 @@ func (b *bystander) end() (puts, watches time.Duration, err error) {
 	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.gotErr)
 }
 
-// reset clears both maxima, and returns the previous value of longestPut.
+// reset clears b.longestPut and b.longestGap. It returns the duration of the slowest put since the previous reset.
 func (b *bystander) reset() time.Duration {
 	b.longestGap.Store(0)
 	return time.Duration(b.longestPut.Swap(0))

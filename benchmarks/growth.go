@@ -63,7 +63,7 @@ func runGrowth(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureGrowth measures puts and gets. The server must already hold the keys of p.
+// measureGrowth measures puts and gets on the key set p. The server must already hold these keys.
 func (t *turn) measureGrowth(
 	ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population,
 ) error {

@@ -38,8 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how many times the mode "compare" measures each server by itself, for each load in a turn. If rounds is
-	// 0, all servers are measured at the same time.
+	// rounds is how many times the mode "compare" repeats each measurement, with one server under load at a time. If
+	// rounds is 0, all servers are measured at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
@@ -56,13 +56,13 @@ type plan struct {
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []bulk
-	// growing lists the dimensions that the mode "growth" measures, in order.
+	// growing lists the quantities that the mode "growth" increases, in order, such as the number of keys or watchers.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
-	// revisions is the number of versions to compact.
+	// revisions is the number of versions that the mode "compaction" writes and then compacts.
 	revisions int
 	// puts is the number of puts in runSteady.
 	puts int
@@ -89,7 +89,7 @@ type plan struct {
 
 // mode is one benchmark: the function that measures the servers, and its default settings.
 type mode struct {
-	// run measures each server once.
+	// run runs the benchmark once against each server. turns has one element per server.
 	run func(ctx context.Context, turns []*turn) error
 	plan
 }

@@ -85,7 +85,7 @@ listen store
 	},
 }
 
-// unread describes calls whose responses the client never reads.
+// unread is a benchmark case: a number of identical gRPC calls whose responses the client never reads.
 type unread struct {
 	name, method string
 	calls        int

@@ -42,13 +42,13 @@ func (a *About) Machine() {
 	a.Add("kernel", "%s", strings.TrimSpace(read("/proc/sys/kernel/osrelease")))
 }
 
-// Load adds the machine's load average. when is "before" or "after".
+// Load adds a row with the machine's load average. when is "before" or "after" the measurement.
 func (a *About) Load(when string) {
 	words := strings.Fields(read("/proc/loadavg"))
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
 }
 
-// Finish adds the rows that are known only at the end.
+// Finish adds the duration of the benchmark run, and the machine's load average after it.
 func (a *About) Finish() {
 	a.Load("after")
 	a.Add("took", "%v", time.Since(a.Began).Round(time.Second))

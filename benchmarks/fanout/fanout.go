@@ -48,7 +48,7 @@ type Config struct {
 	Watching, Begin, End func() error
 }
 
-// Report holds the results between Begin and End.
+// Report holds the results of the measurement, which excludes the warm-up.
 type Report struct {
 	// Puts counts the acknowledged puts.
 	Puts int64

@@ -40,7 +40,7 @@ type Config struct {
 	ValueBytes int
 	// Lease returns the lease of key i. If Lease is nil, keys have no lease.
 	Lease func(i int) int64
-	// Seed varies the random values.
+	// Seed seeds the generator of random values.
 	Seed byte
 	// Progress receives progress reports during a long run.
 	Progress io.Writer

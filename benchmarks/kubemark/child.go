@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// This field reports the resource usage of the process that was started last.
+	// The field use measures the CPU, memory and disk usage of the child. Each call of start replaces it.
 	use *process.Server
 }
 

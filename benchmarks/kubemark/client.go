@@ -93,7 +93,7 @@ const (
 	storeHistogram = "etcd_request_duration_seconds"
 )
 
-// metrics scrapes the three histograms named above from kube-apiserver.
+// metrics scrapes requestHistogram, sliHistogram and storeHistogram from kube-apiserver.
 func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
 	resp, err := c.Get(ctx, "/metrics")
 	if err != nil {

@@ -133,7 +133,7 @@ func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // Halve the interval, because only every second call adds pods.
+		{pods(more) / 2, l.scale}, // Halve the interval, because l.scale alternates between adding and removing pods.
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},

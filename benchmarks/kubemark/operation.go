@@ -49,7 +49,7 @@ func (t *turn) step(name string, do func() error) error {
 	return nil
 }
 
-// plannedStep is a step of an operation that has not run yet.
+// plannedStep is a step that has not run yet. It is part of a maintenance [operation].
 type plannedStep struct {
 	name string
 	do   func() error
@@ -74,7 +74,8 @@ func (t *turn) settleFailures() {
 	}
 }
 
-// operate runs the requested operation, a while after the load has begun.
+// operate runs the operation that the -during flag names, such as a rolling restart. It first waits for a quarter of
+// the steady load's duration.
 func (t *turn) operate(ctx context.Context) error {
 	if t.plan.during == "" {
 		return nil

@@ -43,7 +43,7 @@ type store struct {
 	stoppedPeak [maxMembers]int64
 }
 
-// maxMembers is the largest size that a store may grow to.
+// maxMembers is the maximum number of members in the store under test.
 const maxMembers = 3
 
 func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }

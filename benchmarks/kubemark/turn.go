@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// turn is one run of the whole load on one store.
+// turn is one run of the benchmark's whole workload against one of the compared stores.
 type turn struct {
 	plan    *plan
 	cluster *cluster
@@ -26,7 +26,7 @@ type turn struct {
 	result  *result
 }
 
-// result holds the measurements of a turn.
+// result holds the measurements of one run of the load on one store.
 type result struct {
 	start, fill, removal time.Duration // how long it took to start the cluster, create the pods and remove the namespaces
 	took                 time.Duration // the measured period: fill, steady load and removal
@@ -35,7 +35,8 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the request durations that the SLOs apply to (see sliHistogram), by kind of request.
+	// promised holds the request durations that Kubernetes' latency SLOs apply to, by kind of request. They exclude
+	// time spent in webhooks and queues.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -178,7 +179,7 @@ func idleMeter() func() float64 {
 	}
 }
 
-// reading holds the counters at one time.
+// reading holds the resource usage and the request counters of the store and kube-apiserver at one time.
 type reading struct {
 	at         time.Time
 	store, api process.Usage
@@ -205,7 +206,7 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	return r, nil
 }
 
-// note records in t.result the differences between the two readings.
+// note records in t.result how the counters changed between two readings.
 func (t *turn) note(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)

@@ -3,7 +3,7 @@ package mix
 // Kind is a kind of request.
 type Kind string
 
-// The kinds of request. The latency of an Update includes its retry after a conflict.
+// The kinds of request in the simulated load. The latency of a status update includes its retry after a conflict.
 const (
 	Renew    Kind = "node lease"
 	Update   Kind = "status update"

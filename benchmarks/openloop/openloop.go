@@ -79,7 +79,8 @@ type Recorder struct {
 // NewRecorder returns a Recorder for the requests that are due in [from, to).
 func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to: to} }
 
-// Done records that the response to a request has just arrived.
+// Done records that the response to a request has just arrived. due is the time at which the request was scheduled to
+// be sent.
 func (r *Recorder) Done(due time.Time) { r.Took(due, time.Since(due)) }
 
 // Took records the latency of a request with the given due time.

@@ -15,13 +15,13 @@ type Goal struct {
 	What string
 	// Modes are the benchmark modes that measure the goal. The latest result of any of them counts.
 	Modes []string
-	// Sheet, Row, Peer and Metric locate the measurement in a result.
+	// Sheet, Row, Peer and Metric locate the measurement in the results. They name its table, row, server and column.
 	Sheet, Row, Peer, Metric string
 	// Bound is the limit to meet. By default it is an upper limit on a ratio: the measurement divided by the baseline.
 	Bound float64
 	// AtLeast makes Bound a minimum.
 	AtLeast bool
-	// Absolute applies Bound to the measurement itself instead of a ratio.
+	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
 	// Against selects the baseline for the ratio. If it names a row, the baseline is the same server's result in that
 	// row. If it is empty, the baseline is the result of the last server (record.File.Last) in the goal's own row.
@@ -34,7 +34,7 @@ const (
 	ourCluster = "four-groups"
 )
 
-// single lists the benchmark modes that measure loads on one member.
+// single lists the benchmark modes that run their workloads against a single member.
 var single = []string{"full", "quick"}
 
 // Goals lists all goals. Columns and rows have the same names as in the tables of results.

@@ -112,7 +112,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest returns the predefined sections, plus a new section for each table that is in none of them.
+// withRest returns the page's predefined sections, plus one section for each table of results that they omit.
 func withRest(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {
@@ -159,8 +159,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each of the section's metrics that has data. It also returns the axis label for the rows,
-// and the names of the source files.
+// charts returns a chart for each of the section's metrics that has data. It also returns the title of the charts' row
+// labels, and the names of the result files that supplied the data.
 func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

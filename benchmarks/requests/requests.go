@@ -24,7 +24,8 @@ func Delete(key []byte, mod int64) *pb.TxnRequest {
 // CompactKey is the key through which kube-apiservers agree on which of them compacts.
 const CompactKey = "compact_rev_key"
 
-// Compactor returns a transaction that claims the next compaction if CompactKey still has the given version.
+// Compactor returns the transaction with which a kube-apiserver claims the next compaction. It writes value to
+// CompactKey if that key still has the given version.
 func Compactor(version int64, value []byte) *pb.TxnRequest {
 	key := []byte(CompactKey)
 	return &pb.TxnRequest{

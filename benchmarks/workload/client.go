@@ -35,7 +35,7 @@ type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
 	values []byte // random bytes from which client.value slices each value
-	// keys holds one key buffer for each folder. setKey overwrites a buffer's last keyDigits bytes.
+	// keys holds one key buffer for each of the load's key prefixes. setKey overwrites a buffer's last keyDigits bytes.
 	keys [][]byte
 	// key is the buffer that setKey wrote last.
 	key []byte

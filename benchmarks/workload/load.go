@@ -77,7 +77,7 @@ var Huge = []Load{
 	{Name: "put1m", Title: "put, 1 MiB", Writes: true, kind: put, valueBytes: 1 << 20},
 }
 
-// All returns Loads, Large, Huge and Grouped.
+// All returns every benchmark load, including those that do not run by default.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
 // Population describes a set of keys that are spread over a number of resources.
@@ -91,7 +91,7 @@ type Population struct {
 // Resource returns the name of resource number i.
 func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 
-// populated is the name of the folder that holds the keys of a Population.
+// populated is the path segment that all keys of a [Population] have before their number.
 const populated = "population"
 
 // Key returns key i.

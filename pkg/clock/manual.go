@@ -21,7 +21,7 @@ type Manual struct {
 	alarms map[*alarm]struct{}
 	// seq numbers the alarms as they are started. It breaks ties between equal due times.
 	seq uint64
-	// changed is closed and replaced whenever an alarm is started.
+	// changed wakes WaitForTimers. It is closed and replaced whenever a timer or ticker is started.
 	changed chan struct{}
 }
 

@@ -59,8 +59,8 @@ type Slot struct {
 // New returns a Limiter without connections.
 func New(cfg Config) *Limiter { return &Limiter{cfg: cfg, hosts: map[netip.Addr]*host{}} }
 
-// Admit gives c a slot, and may evict a pending connection for it. If there is no room, ok is false
-// and the caller must close the connection.
+// Admit counts c against the connection limits, and returns its Slot. To make room, it may close an older connection
+// that has not finished its handshake. If there is no room, ok is false and the caller must close c.
 func (l *Limiter) Admit(c net.Conn) (s *Slot, ok bool) {
 	now := l.cfg.Clock.Now()
 	s = &Slot{limiter: l, conn: c, since: now, from: hostOf(c.RemoteAddr())}
@@ -119,7 +119,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 	return victim, ok
 }
 
-// share returns the part of n that one address may use.
+// share returns three quarters of the connection limit n. One client address may use at most that many connections.
 func share(n int) int { return n - n/4 }
 
 // victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If from is not nil, it
@@ -139,7 +139,7 @@ func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 			oldest = s
 		}
 	}
-	// All candidates have sent data. Evict the oldest, unless it is still within its grace period.
+	// All connections considered above have sent data. Evict the oldest, unless it is younger than gracePeriod.
 	if oldest != nil && now.Sub(oldest.since) < gracePeriod {
 		return nil
 	}
@@ -215,7 +215,8 @@ func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 // network count as one address.
 const networkBits = 64
 
-// hostOf returns the address that a connection counts against, or the zero Addr if it is not TCP.
+// hostOf returns the IP address to which the per-host limits apply. For IPv6 that is the /64 prefix. hostOf returns the
+// zero Addr for a non-TCP address.
 func hostOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {

@@ -12,13 +12,13 @@ import (
 
 const (
 	first, end = 15000, 32000
-	// blockSize is the number of ports in a block.
+	// blockSize is the number of consecutive ports that a process reserves at a time.
 	blockSize = 100
 
 	maxTries = 200
 )
 
-// defaultAllocator holds this process's blocks.
+// defaultAllocator holds the blocks of ports that this process has reserved.
 var defaultAllocator allocator
 
 // allocator reserves blocks and hands out their ports.

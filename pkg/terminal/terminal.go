@@ -64,7 +64,7 @@ func (w *Writer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Raw returns the underlying writer if w is a [Writer]. Otherwise it returns w.
+// Raw returns a writer that bypasses escaping: w.To if w is a [Writer], and otherwise w itself.
 func Raw(w io.Writer) io.Writer {
 	if escaping, ok := w.(*Writer); ok {
 		return escaping.To

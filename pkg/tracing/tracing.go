@@ -28,7 +28,7 @@ const (
 	Proposed
 	// Logged is when the entry is synced locally.
 	Logged
-	// Committed is when the entry is about to be applied.
+	// Committed is when raft has committed the write's log entry, and the entry is about to be applied.
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied

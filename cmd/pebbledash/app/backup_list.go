@@ -50,12 +50,12 @@ func reportOf(m *backup.Manifest) backupReport {
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
-	// Covered is false for a gap.
+	// Covered is true for a period that can be restored, and false for a gap between such periods.
 	Covered bool `json:"covered"`
 	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, unless it ends a gap that comes last in its
-	// [backup.Line].
+	// To is the end of the period or gap. This point can be restored, except at the end of a gap that no covered period
+	// follows in the same [backup.Line].
 	To backup.Point `json:"to"`
 }
 

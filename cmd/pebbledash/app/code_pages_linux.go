@@ -58,7 +58,8 @@ func (p program) releasePages() error {
 // mapping is a range of addresses.
 type mapping struct{ start, end uintptr }
 
-// mappings returns the address ranges of the program's unmodified code and constants.
+// mappings parses smaps, and returns the read-only memory mappings of the executable file. It omits any mapping that
+// has modified pages.
 func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 	lines := bufio.NewScanner(smaps)
 	for constant := false; lines.Scan(); {

@@ -14,7 +14,8 @@ import (
 const (
 	// minHeadroom is the smallest headroom allowed. It accounts for much of the process's memory if the store is small.
 	minHeadroom = 24 << 20
-	// The headroom is at least 1/minShare of the live heap.
+	// The headroom (the memory that may be allocated between two garbage collections) is at least 1/minShare of the
+	// live heap.
 	minShare = 8
 	// The headroom is at most the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
@@ -110,7 +111,7 @@ func readGCStats() (collections, live uint64) {
 	return s[0].Value.Uint64(), s[1].Value.Uint64()
 }
 
-// startGCPacer runs paceHeap for this process, unless GOGC is set.
+// startGCPacer starts a goroutine that adjusts the GC percentage periodically, unless GOGC is set.
 func (s *memberServer) startGCPacer() {
 	if os.Getenv("GOGC") != "" {
 		return

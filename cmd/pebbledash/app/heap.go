@@ -59,7 +59,7 @@ func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, f
 	}
 }
 
-// startScavenger runs scavengeWhenIdle for this process.
+// startScavenger starts a goroutine that returns unused heap to the operating system when the process is idle.
 func (s *memberServer) startScavenger() {
 	s.background.Go(func() { scavengeWhenIdle(s.lifetime, s.env.Clock, readHeap, debug.FreeOSMemory) })
 }

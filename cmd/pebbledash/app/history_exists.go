@@ -40,7 +40,7 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
-				all = prefixTarget(string(own)) // The user gave a key, so take the resource path from that key.
+				all = prefixTarget(string(own)) // The user gave a key. Use the key's prefix that names the resource.
 			}
 			all.resource = t.resource
 			if err := hr.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {

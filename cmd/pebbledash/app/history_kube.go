@@ -103,7 +103,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.rejectOldMembers { // Old members do not know FieldChanged, so they reject this selector.
+	if k.rejectOldMembers { // Members of an older release reject a field selector that has FieldChanged.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

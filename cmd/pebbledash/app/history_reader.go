@@ -63,9 +63,9 @@ func (f *historyFlags) usesAPIServer() bool {
 // target is a range of keys that a command reads.
 type target struct {
 	key, end string
-	// namespace, if set, limits the range to the Namespace object of that name and the objects in it.
+	// namespace, if set, limits the target's keys to the Namespace object of that name and the objects in it.
 	namespace string
-	// fallback, if not nil, is the target to read if this target has no versions.
+	// fallback, if not nil, is the key range to read instead if no versions are found in this one.
 	fallback *target
 	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
 	// CustomResourceDefinitions.
@@ -78,7 +78,8 @@ type target struct {
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
 
-	// These fields are the selectors for requests to kube-apiserver. An empty selector matches everything.
+	// resource, object and kubeNamespace select versions by resource, object name and namespace when the history is
+	// read through kube-apiserver. An empty field matches everything.
 	resource, object, kubeNamespace string
 }
 
@@ -422,7 +423,7 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *hr // Work on a copy, so that the reader's time range stays unchanged.
+	ask := *hr // Read up to the present. Use a copy, so that hr keeps its own time range.
 	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})

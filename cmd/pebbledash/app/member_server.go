@@ -304,7 +304,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
 		cfg.HistoryEvents = c.WatchCacheSize
 		if cfg.HistoryEvents == 0 {
-			cfg.HistoryEvents = -1 // The hub would replace 0 with its default; -1 disables the cache.
+			cfg.HistoryEvents = -1 // watchcache treats 0 as its default size; -1 disables its per-resource cache.
 		}
 		cfg.HistorySizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {

@@ -131,7 +131,8 @@ func newProgress(out io.Writer, what string, total int64) *progress {
 	return p
 }
 
-// set records the number of processed bytes, the total and the note, and redraws the display if an update is due.
+// set records the processed and total bytes, and a note to show after the numbers. It redraws the display if an update
+// is due.
 func (p *progress) set(done, total int64, note string) {
 	p.done, p.total, p.note = done, total, note
 	if now := time.Now(); p.line.due(now) {
@@ -159,7 +160,7 @@ func (p *progress) show(now time.Time) {
 	p.line.show(now, share, text)
 }
 
-// end finishes the line.
+// end updates the progress line on the terminal a last time, and ends it with a newline.
 func (p *progress) end() {
 	if p.line.drawn {
 		p.show(time.Now())

@@ -38,7 +38,7 @@ type Env struct {
 	Logger   *slog.Logger
 	Clock    clock.Clock
 	Registry *prometheus.Registry
-	// ClientListeners and GroupListeners serve clients.
+	// ClientListeners serve clients. GroupListeners do too, at the URLs of --group-listen-client-urls.
 	ClientListeners []Listener
 	GroupListeners  []Listener
 	// MetricsListeners serve only metrics and health checks.

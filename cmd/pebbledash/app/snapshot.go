@@ -33,7 +33,7 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
-		// Subcommands inherit this function, but the hint is meant only for cmd itself.
+		// Subcommands inherit this flag error handler, but hint applies only to cmd itself.
 		if given == cmd {
 			err = fmt.Errorf("%w; %s", err, hint)
 		}

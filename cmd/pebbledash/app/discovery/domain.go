@@ -78,8 +78,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Remember the fully qualified domain that had the records, for the retry below. Ignore that domain unless it
-		// begins with cfg.SRV, because a CNAME can lead to an unrelated domain.
+		// Remember the fully qualified domain in which this lookup found records. If the other lookup fails, it is
+		// retried in that domain. Ignore a domain that does not begin with cfg.SRV, because a CNAME can lead to an
+		// unrelated one.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted

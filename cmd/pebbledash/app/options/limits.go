@@ -39,7 +39,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 			"group/resource#n. Example: events#50,leases#100.")
 }
 
-// Validate returns all errors.
+// Validate checks the section's flags, and returns all errors.
 func (o *LimitOptions) Validate() []error {
 	var errs []error
 	for _, f := range []struct {

@@ -79,7 +79,7 @@ func (c CompletedOptions) validateAuditWebhook() (errs []error) {
 	return errs
 }
 
-// applyTo must run after SecurityOptions.applyTo.
+// applyTo copies the monitoring options to c. It must run after SecurityOptions.applyTo, which sets c.TLS.
 func (o *MonitoringOptions) applyTo(c *CompletedConfig) {
 	c.ListenMetricsURLs = o.ListenMetricsURLs.list()
 	c.ListenOperatorsURLs, c.OperatorsKubeconfig = o.ListenOperatorsURLs.list(), o.OperatorsKubeconfig

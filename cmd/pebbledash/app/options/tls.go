@@ -188,7 +188,8 @@ func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 // applyTo must run after the applyTo methods of the sections that set the listen URLs.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
-	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", "" // the member makes no TLS connections to itself
+	// A member never dials its own client port over TLS, so it needs no client certificate for that port.
+	c.TLS.DialCertFile, c.TLS.DialKeyFile = "", ""
 	if !o.Client.hasCert() {
 		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // etcd also ignores these files if there is no server certificate.
 	}

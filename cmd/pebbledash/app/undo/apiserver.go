@@ -23,7 +23,7 @@ const (
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
-	// catchUpTimeout is how long to wait for the control plane to notice a new object.
+	// catchUpTimeout is how long to retry the writes of one resource while the control plane is not ready for them.
 	catchUpTimeout = 30 * time.Second
 	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. It leaves time for
 	// pods to terminate, which may take 30 seconds by default.

@@ -49,8 +49,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// If the user selected objects by resource, name or label, the plan might not include the StatefulSet's
-			// claims.
+			// If the user selected objects by resource, name or label, the plan might not restore the StatefulSet's
+			// PersistentVolumeClaims. Warn that the StatefulSet could create empty ones.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -89,8 +89,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// A claim that is marked onDemand is restored only if the plan also restores its namespace or a workload that
-		// uses the claim. In that case clear the mark. Otherwise skip the claim.
+		// s.onDemand means that the PersistentVolumeClaim is restored only if another step needs it. Clear the flag if
+		// the plan also restores the claim's namespace, or a workload that uses the claim. Otherwise skip the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -118,9 +118,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims looks up the claims of the workloads that the plan updates. It calls guardDeletingClaim for
-// each claim that is being deleted and is not guarded yet. The plan can lack such a claim if the user has selected a
-// workload but not its claims.
+// guardUnselectedClaims looks up the PersistentVolumeClaims of the workloads that the plan updates. It calls
+// guardDeletingClaim for each claim that is being deleted, unless its step is already Urgent. The plan can lack such a
+// claim if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {

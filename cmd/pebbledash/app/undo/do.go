@@ -88,7 +88,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, &unstructured.Unstructured{}, s.After)
 		if slices.ContainsFunc(objects.Changes(is, obj), func(c objects.Change) bool { return c.Before != nil }) {
-			return errChanged // Another client has already configured the account.
+			return errChanged // Another client has already configured the service account.
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
 		return err

@@ -32,8 +32,9 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It copies additional fields into m from the
 // object's old version.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore these fields only if a client chose their values. In a pod, a person must own the field. In a Service,
-	// any owner is enough, because values that the control plane assigns have no owner.
+	// Restore the assignedFields only if a client chose their values, according to managedFields. In a pod, the field
+	// manager must be a tool that people run, such as kubectl. In a Service, any manager is enough, because values that
+	// the control plane assigns have none.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -48,8 +49,8 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes the controllers' annotations from the manifest m. These annotations
-// describe the deleted object, not its replacement.
+// dropControllerAnnotations removes from the manifest m the annotations whose field managers are all controllers.
+// These annotations describe the deleted object, not the one that m recreates.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })

@@ -11,7 +11,8 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/value"
 )
 
-// A field holds the value and the owners of a field in one version of an object, old or current.
+// A field holds the value and the owners (field managers) of one field of a Kubernetes object. It describes either the
+// old or the current version.
 type field struct {
 	value  any
 	exists bool
@@ -149,7 +150,8 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	return items, order, isA[[]any](list) && len(items) == len(values)
 }
 
-// overlay applies the differences between two manifests to obj. Fields that are in neither manifest are unchanged.
+// overlay compares the old manifest (before) with the new one (after), and makes the same changes to obj. Fields that
+// are in neither manifest are unchanged.
 func overlay(obj, before, after map[string]any) {
 	for name, was := range before {
 		if _, stays := after[name]; stays {

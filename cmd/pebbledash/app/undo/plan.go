@@ -19,7 +19,7 @@ import (
 
 // A Change is the history of one object since the target moment, which is the time that the undo returns to.
 type Change struct {
-	// Ref names the object. The API group may be missing.
+	// Ref names the object. Ref.Resource.Group may be empty even if the object's resource has an API group.
 	Ref
 	// Existed is set if the object existed at the target moment.
 	Existed bool
@@ -28,8 +28,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the stored values that precede Last, oldest first, going back to the target moment. It is set only
-	// for PersistentVolumes.
+	// Between holds the object's values from the undo's target moment up to, but not including, Change.Last. They are
+	// sorted oldest first. Between is set only for PersistentVolumes.
 	Between [][]byte
 }
 
@@ -57,8 +57,8 @@ type Plan struct {
 	// ownersByUID maps a deleted object's old UID to the object's owner references. It is used to find the indirect
 	// owners of a PersistentVolumeClaim.
 	//
-	// The map holds only objects whose action is [Follow]. Pods and run-once objects such as Jobs are left out, because
-	// their claims are not meant to outlive them.
+	// The map holds only objects that the undo leaves to their controllers ([Follow]). Pods and run-once objects such
+	// as Jobs are left out, because their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the target moment.
 	releases map[string]bool
@@ -86,8 +86,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no step to show. Steps with the action [Follow] do not count, unless the user
-// selected their objects by resource or by name.
+// IsEmpty reports whether the plan has no step to show. An object that is left to its controller ([Follow]) counts only
+// if the user selected it by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
@@ -108,7 +108,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
-		s.old, s.newest = nil, nil // Free the memory. In a large cluster, most steps write nothing.
+		// Free the decoded objects. In a large cluster, the plan leaves most objects unchanged.
+		s.old, s.newest = nil, nil
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
 		p.insert(s)

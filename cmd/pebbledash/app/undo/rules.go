@@ -38,11 +38,11 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override says how precisely the user must select an object, for example by name, to restore it despite the rule.
+	// override is how precisely the user must select an object, for example by name, to exempt it from the rule.
 	override Specificity
-	// risk describes the irreversible effect of restoring an object that falls under the rule.
+	// risk is the warning for an object that is restored despite the rule. It describes the irreversible effect.
 	risk string
-	// kinds holds patterns for kind names. An object whose kind matches one of them always falls under the rule.
+	// kinds holds patterns for the Kubernetes kinds that the rule applies to, such as "*.rbac.authorization.k8s.io".
 	kinds []string
 }
 
@@ -88,8 +88,8 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds are patterns for the kinds that only schedule jobs, such as CronJob. These kinds are exempt from the
-// runsOnce rule.
+// schedulerKinds are patterns for the kinds that only schedule jobs, such as CronJob. Undo does not treat them as jobs
+// that must run only once (see runsOnce).
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
 // ruleFor returns the rule that an object falls under, or nil. current is nil if the object was deleted.

@@ -20,7 +20,7 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// same means that the object turned out to be unchanged.
+	// same means that there is nothing to restore, for example because the object is unchanged. The plan omits it.
 	same
 )
 
@@ -52,7 +52,7 @@ type Step struct {
 	Reason string
 	// Risk is the irreversible effect of the step, or "".
 	Risk string
-	// Urgent marks a refusal that needs the user's immediate attention.
+	// Urgent is set if Action is Refuse and the user must act at once to avoid losing data. Reason explains how.
 	Urgent bool
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
@@ -69,10 +69,11 @@ type Step struct {
 	needs []*Step
 	// reserves is set if the step reserves a volume for a claim.
 	reserves bool
-	// isBound is set for an existing PersistentVolumeClaim that still uses its old volume. It is also set if the claim
-	// had no volume at the target moment.
+	// isBound is set for an existing PersistentVolumeClaim that has the same volume now as at the time to which the
+	// undo returns. It is also set if the claim had no volume then.
 	isBound bool
-	// refusal is the error that was passed to Step.refuse, if any.
+	// refusal is the error that explains why the object cannot be restored. Only Step.refuse sets it, so it can be nil
+	// even if the action is [Refuse].
 	refusal error
 	failed  bool
 }

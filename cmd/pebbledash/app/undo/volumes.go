@@ -29,7 +29,7 @@ type pastVolume struct {
 	err error
 }
 
-// pastVolumes are the volumes that have changed since the target moment.
+// pastVolumes holds the PersistentVolumes that have changed since the moment that the undo returns to.
 type pastVolumes struct {
 	byName map[string]*pastVolume
 	// newUserOfDisk maps a disk to the name of a volume that started to use it after the target moment.
@@ -145,7 +145,8 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		return nil, errors.New("is being deleted; try again when it is gone")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
 		return nil, fmt.Errorf("is being reclaimed (reclaim policy %s); if its data still exists, set the policy to Retain", policy)
-	case liveVolume != nil || named: // If the user named the volume, assume that its disk exists.
+	case liveVolume != nil || named:
+		// If the user selected the volume by name, assume that its backing disk still exists.
 	case !isRetained(last):
 		return nil, fmt.Errorf("was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
