@@ -316,7 +316,7 @@ func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 }
 
 // errFull stops the read once a page is full.
-var errFull = errors.New("the page is full")
+var errFull = errors.New("stopped reading early: the list response has reached its page limit")
 
 // page is one page of a list response while it is being built.
 type page struct {

@@ -80,7 +80,7 @@ func (in *incoming) close(err error) {
 }
 
 // errNoMessage reports that a non-blocking read found no complete message.
-var errNoMessage = errors.New("transport: no complete message is available")
+var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
 
 // next returns the next message, which is valid until next is called again. If no complete message has arrived
 // and wait is false, it returns errNoMessage.

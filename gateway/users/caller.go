@@ -19,7 +19,7 @@ const JSONHeader = "grpcgateway-accept"
 
 // errWouldBlock means that a check would have to block. Only TryIdentify, and permission checks on a Caller from
 // TryIdentify, return this error.
-var errWouldBlock = errors.New("users: the check would block")
+var errWouldBlock = errors.New("users: cannot authenticate or authorize the caller without blocking")
 
 // A Caller is the sender of a request.
 type Caller struct {

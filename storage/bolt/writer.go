@@ -138,9 +138,9 @@ const maxReserveKey = 512
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Reserve is allowed only inside a bucket, during Plan")
+		return errors.New("bolt: Writer.Reserve was called outside a bucket, or outside the planning pass (Plan)")
 	case maxKey > maxReserveKey:
-		return fmt.Errorf("bolt: keys of %d bytes are too long for Reserve", maxKey)
+		return fmt.Errorf("bolt: cannot reserve pages: a key length of %d bytes exceeds the limit", maxKey)
 	}
 	// Reserve enough leaf pages for the worst case. The constant is the number of bytes that rows then fill in a page:
 	// all but the header and up to 1/maxWaste of unused space. The last leaf may be almost empty.

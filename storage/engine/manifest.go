@@ -41,7 +41,7 @@ const (
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
 // support.
-var errUnknownManifest = errors.New("engine: unsupported edit in Pebble's MANIFEST file")
+var errUnknownManifest = errors.New("engine: unsupported record in Pebble's MANIFEST file")
 
 // listing holds the live files and counters that result from applying all edits in Pebble's MANIFEST file.
 type listing struct {
@@ -131,7 +131,7 @@ func (l *listing) take(row []byte) error {
 		}
 	}
 	if r.truncated {
-		return fmt.Errorf("%w: the edit is truncated", errUnknownManifest)
+		return fmt.Errorf("%w: the record is truncated", errUnknownManifest)
 	}
 	return l.apply(&e)
 }
@@ -143,7 +143,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagComparer:
 		name := r.string()
 		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
-			return fmt.Errorf("%w: the edit changes the key comparer", errUnknownManifest)
+			return fmt.Errorf("%w: it names a different key comparer than an earlier record", errUnknownManifest)
 		}
 		l.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:

@@ -287,7 +287,7 @@ func TestUnknownManifest(t *testing.T) {
 	appendEdits(t, fs, path, content, slices.Values([][]byte{[]byte("\x05\x01\x01k")}))
 	_, content = manifest(t, fs, "db")
 	_, err := engine.ShortManifest(bytes.NewReader(content))
-	require.EqualError(t, err, "engine: unsupported edit in Pebble's MANIFEST file: unknown field tag 5")
+	require.EqualError(t, err, "engine: unsupported record in Pebble's MANIFEST file: unknown field tag 5")
 	db, err := engine.Open(engine.WithManifests(config(fs, false), 0, 1))
 	require.NoError(t, err)
 	require.Equal(t, map[string]int{"kept": 10}, spanValues(t, db, 'a'))

@@ -11,9 +11,9 @@ import (
 
 var (
 	// ErrMirroring is returned for a write while the cluster mirrors another cluster.
-	ErrMirroring = errors.New("evaluate: another cluster is being mirrored")
+	ErrMirroring = errors.New("evaluate: writes are refused during a migration from another cluster")
 	// ErrNotMirroring is returned for a Mirror while no migration is running.
-	ErrNotMirroring = errors.New("evaluate: no cluster is being mirrored")
+	ErrNotMirroring = errors.New("evaluate: no migration is running")
 	// ErrMirrorGap means that a Mirror does not continue from the current revision: some changes of the
 	// source cluster are missing.
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
@@ -85,7 +85,7 @@ func (m *Mirror) Check() error {
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {
-				return fmt.Errorf("evaluate: mirrored change at revision %d.%d has an empty key or an invalid create revision or version",
+				return fmt.Errorf("evaluate: migrated change at revision %d.%d has an empty key, or an invalid create revision or version",
 					last, sub)
 			}
 		}

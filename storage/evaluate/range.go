@@ -333,7 +333,7 @@ func sortKVs(kvs []*mvccpb.KeyValue, r *Range) {
 }
 
 // ErrInternal means that a bug made the evaluation fail. The request had no effect.
-var ErrInternal = errors.New("evaluate: internal error, the request had no effect")
+var ErrInternal = errors.New("evaluate: the request failed with an internal error; nothing was changed")
 
 // ErrKeyNotFound means that a put with ignore_value or ignore_lease found no key.
 var ErrKeyNotFound = errors.New("evaluate: key not found")

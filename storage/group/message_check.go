@@ -26,7 +26,7 @@ var (
 	errLocalMessage  = errors.New("this message type must not be sent between members")
 	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
 	// placeholder.go). An older release could send such an entry.
-	errPlaceholder = errors.New("an entry holds a placeholder instead of its data")
+	errPlaceholder = errors.New("a raft entry arrived without its data: it holds only a reference to the sender's memory")
 )
 
 // check returns an error if a message is not safe to pass to raft.

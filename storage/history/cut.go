@@ -94,9 +94,9 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err := st.noteCut(c, rev, since); err != nil {
 		return false, err
 	}
-	st.cfg.Logger.Debug("deleting a part of the history", "from", c.slot.begin(), "up_to_revision", rev)
+	st.cfg.Logger.Debug("deleting old key versions from the history", "from", c.slot.begin(), "up_to_revision", rev)
 	defer func() {
-		st.cfg.Logger.Debug("deleted a part of the history", "from", c.slot.begin(), "error", err)
+		st.cfg.Logger.Debug("deleted old key versions from the history", "from", c.slot.begin(), "error", err)
 	}()
 	for _, r := range all {
 		if err := st.deleteReplaced(ctx, r, rev); err != nil {

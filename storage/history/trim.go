@@ -100,7 +100,7 @@ func (st *Store) Trim(ctx context.Context) error {
 		if err == nil && c != nil {
 			var ok bool
 			if ok, err = st.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && st.Err() == nil {
-				st.cfg.Logger.Warn("cannot delete part of a time slot of the history; deleting the whole slot instead", "from", c.slot.begin(), "error", err)
+				st.cfg.Logger.Warn("cannot trim the oldest versions from a ten-minute period of the history; deleting the whole period instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok
@@ -259,9 +259,9 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	if err := st.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
-	st.cfg.Logger.Debug("deleting a part of the history", "from", s.begin())
+	st.cfg.Logger.Debug("deleting old key versions from the history", "from", s.begin())
 	err = st.db.Excise(ctx, lower, upper)
-	st.cfg.Logger.Debug("deleted a part of the history", "from", s.begin(), "error", err)
+	st.cfg.Logger.Debug("deleted old key versions from the history", "from", s.begin(), "error", err)
 	return err
 }
 

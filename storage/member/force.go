@@ -155,8 +155,8 @@ func (m *Member) warnIfGroupLagged() error {
 	return nil
 }
 
-var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups stopped at " +
-	"different points in time; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent, " +
+	"because some lack changes that others have applied; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
 var errNotSole = errors.New("--force-new-cluster: this member was removed, or did not finish joining or leaving " +
 	"its cluster; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

@@ -68,7 +68,7 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 		}
 		_ = lags.Close() // Close only repeats the error from lags.failed.
 	}
-	require.ErrorContains(t, err, "its raft groups stopped at different points in time")
+	require.ErrorContains(t, err, "its raft groups are inconsistent")
 }
 
 const groupLagged = "a raft group on this member has missed changes, so some keys might never expire and " +
@@ -170,7 +170,7 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	}
 	t.Run("refused", func(t *testing.T) {
 		t.Parallel()
-		halfRestored(t, "core", "pods", restoreSteps{stop: replace}).refused("stopped at different points in time")
+		halfRestored(t, "core", "pods", restoreSteps{stop: replace}).refused("raft groups are inconsistent")
 	})
 	t.Run("compacted", func(t *testing.T) {
 		t.Parallel()

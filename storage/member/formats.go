@@ -108,7 +108,7 @@ func (fm *formats) raise(ctx context.Context) {
 		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
 		if fm.seq.isLocal.Load() {
 			if err := fm.maybeRaise(ctx); err != nil {
-				fm.cfg.Logger.Debug("cannot raise the format level yet", "formats", fm.level(), "error", err)
+				fm.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", fm.level(), "error", err)
 			}
 		}
 		if fm.awaitEither(ctx, news, changed, fm.cfg.electionTimeout()) != nil {
@@ -128,7 +128,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		level = min(level, theirs)
 	}
 	if level <= fm.level() {
-		return fmt.Errorf("at least one member supports no format level above %d", level)
+		return fmt.Errorf("at least one member supports only format levels up to %d", level)
 	}
 	if err := fm.reconfig.begin(ctx); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 	defer fm.reconfig.end()
 	for _, i := range fm.membership.list() {
 		if _, err := fm.ask(ctx, i.ID, level); err != nil {
-			return fmt.Errorf("member %s did not confirm the new format level: %w", FormatID(i.ID), err)
+			return fmt.Errorf("member %s did not confirm the switch to the newer data format: %w", FormatID(i.ID), err)
 		}
 	}
 	version, _, err := fm.records.get(formatsTable)

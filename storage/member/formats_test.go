@@ -106,4 +106,4 @@ func TestFormatsAlone(t *testing.T) {
 }
 
 // levelStays is the message that the sequencer logs when it has polled the members and cannot raise the format level.
-const levelStays = "cannot raise the format level yet"
+const levelStays = "cannot switch to a newer data format yet"

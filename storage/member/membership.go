@@ -91,7 +91,7 @@ func decodeMembers(reply []byte) ([]Info, error) {
 		return nil, fmt.Errorf("member: cannot decode the leader's member list: %w", err)
 	}
 	if len(answer.Learners) > len(answer.Members) {
-		return nil, errors.New("member: the leader's member list has more learners than members")
+		return nil, errors.New("member: the leader's member list is malformed: it has more learner flags than members")
 	}
 	for i, learner := range answer.Learners {
 		answer.Members[i].IsLearner = learner

@@ -10,7 +10,7 @@ import (
 
 // errStuck means that this member is behind a revision that it has already reported to clients, and is unlikely to
 // catch up soon.
-var errStuck = errors.New("member: this member is behind the revision that it reported to clients, and has stopped catching up")
+var errStuck = errors.New("member: this member has not applied all changes up to a revision that clients have already seen, and is making no progress")
 
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
 // member.

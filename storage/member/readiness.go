@@ -74,7 +74,7 @@ func (m *Member) publish(ctx context.Context) {
 	// clients can use all features.
 	if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 		if err := m.formats.maybeRaise(ctx); err != nil {
-			m.cfg.Logger.Debug("cannot raise the format level yet", "formats", m.Formats(), "error", err)
+			m.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", m.Formats(), "error", err)
 		}
 	}
 	if ctx.Err() == nil { // A member that stops or fails must not become ready.

@@ -39,8 +39,8 @@ func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if id, _ := d.Identity(); err != nil || hasLog || id.Joined || max(applied.Revision, mvcc.FirstRevision) >= o.Revision {
 		return err
 	}
-	return fmt.Errorf("%s was restored from %s, but %s does not hold that data: check that all volumes are mounted, "+
-		"or restore again", d.dir, o, d.StateDir())
+	return fmt.Errorf("data directory %s was restored from %s, but the restored data is missing from %s: "+
+		"check that all volumes are mounted, or restore again", d.dir, o, d.StateDir())
 }
 
 // checkNotEmptied refuses a member that has run before, but has neither a log nor a state. Such a member has

@@ -102,7 +102,7 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 				}
 			}
 		default:
-			return false, fmt.Errorf("mvcc: cannot compare a change of kind %d with the stored keys", kind)
+			return false, fmt.Errorf("mvcc: cannot check whether a change was already applied: unsupported change kind %d", kind)
 		}
 	}
 	same = same && !w.next()

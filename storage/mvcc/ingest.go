@@ -319,7 +319,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	}
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
-			return fmt.Errorf("mvcc: cannot write back the member's last fully applied revision after a snapshot: %w", err)
+			return fmt.Errorf("mvcc: applied the snapshot, but cannot save this member's last fully applied revision: %w", err)
 		}
 	}
 	return s.reload()
@@ -401,7 +401,7 @@ func (g GroupID) checkKey(key []byte) error {
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {
-			return fmt.Errorf("row %x has an unexpected version suffix", key)
+			return fmt.Errorf("row %x has a revision suffix, but its table is not versioned", key)
 		}
 	default:
 		return fmt.Errorf("row %x belongs to an unknown table; the sender might be running a newer version", key)

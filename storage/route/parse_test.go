@@ -238,7 +238,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (in group a) overlaps with /x/y (in group a)"},
 		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "overlaps with"},
 		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "overlaps with"},
-		{"etcd-prefix=/ core=1 a=02:/x", `the text is not in canonical form: expected "etcd-prefix=/ core=1 a=2:/x"`},
+		{"etcd-prefix=/ core=1 a=02:/x", `the assignment is not written in canonical form: expected "etcd-prefix=/ core=1 a=2:/x"`},
 		{strings.Repeat("x", 40_000), "the text is 40000 bytes long, but the limit is 32768"},
 	} {
 		_, err := Decode(c.text)

@@ -84,7 +84,7 @@ func decode(text string) (*Table, error) {
 	}
 	t, err := build(prefix, groups)
 	if err == nil && t.text != text {
-		err = fmt.Errorf("the text is not in canonical form: expected %q", t.text)
+		err = fmt.Errorf("the assignment is not written in canonical form: expected %q", t.text)
 	}
 	return t, err
 }

@@ -36,7 +36,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
 		return res, fmt.Errorf("sim: the stream returned %d of %d keys (%d bytes) at revision %d, "+
-			"but announced %+v when it began", n, res.Count, size, res.Revision, *said)
+			"which does not match the totals that it reported at its start: %+v", n, res.Count, size, res.Revision, *said)
 	}
 	res.KVs = kvs
 	return res, nil

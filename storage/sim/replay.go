@@ -164,7 +164,7 @@ func (r *Replay) sort() error {
 				c, r.bounds.newestBefore(c))
 		}
 		if c.Result.Revision > high {
-			return fmt.Errorf("sim: this call returned a revision that no write could have created yet:\n%s", c)
+			return fmt.Errorf("sim: this call returned a revision that is too high for the writes started before it ended:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue
@@ -295,7 +295,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		}
 		back()
 	}
-	return false, fmt.Errorf("sim: no unanswered call produces the store's events at revision %d:\n%s", revision, want)
+	return false, fmt.Errorf("sim: the store has events at revision %d that match no call, not even one with an unknown outcome:\n%s", revision, want)
 }
 
 // place checks recorded calls against the model, and removes them from their workers' queues. It takes the calls that
@@ -390,7 +390,7 @@ func (r *Replay) rest() error {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
 		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
-			return fmt.Errorf("sim: the replay ended at revision %d, but this call fits nowhere in the history:\n%s", r.Model.revision, c)
+			return fmt.Errorf("sim: the replay ended at revision %d, but no revision matches this call's result:\n%s", r.Model.revision, c)
 		}
 	}
 	return nil

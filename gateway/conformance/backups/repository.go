@@ -118,7 +118,7 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 		}
 		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 ||
 			!spans[len(spans)-1].Covered || spans[len(spans)-1].To.Revision < revision {
-			return fmt.Errorf("the repository covers only %s", out)
+			return fmt.Errorf("the repository cannot restore the wanted revision yet; backup list --coverage shows %s", out)
 		}
 		return nil
 	})

@@ -124,7 +124,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		case err != nil:
 			return err
 		case is.GetDeletionTimestamp() != nil && remaining(is) != "":
-			return fmt.Errorf("%w. Conditions: %s", errLeaving, remaining(is))
+			return fmt.Errorf("%w (deletion status: %s)", errLeaving, remaining(is))
 		case is.GetDeletionTimestamp() != nil:
 			return errLeaving
 		}
