@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// The field use measures the CPU, memory and disk usage of the child. Each call of start replaces it.
+	// child.use measures the CPU, memory and disk usage of the process. Each call of start replaces it.
 	use *process.Server
 }
 

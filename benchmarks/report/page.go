@@ -159,8 +159,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each of the section's metrics that has data. It also returns the title of the charts' row
-// labels, and the names of the result files that supplied the data.
+// charts returns a chart for each of the section's metrics that has data. It also returns the title of the axis that
+// shows the rows, and the names of the result files that supplied the data.
 func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

@@ -14,8 +14,7 @@ import (
 const (
 	// minHeadroom is the smallest headroom allowed. It accounts for much of the process's memory if the store is small.
 	minHeadroom = 24 << 20
-	// The headroom (the memory that may be allocated between two garbage collections) is at least 1/minShare of the
-	// live heap.
+	// The heap's headroom between two garbage collections is at least 1/minShare of the live heap.
 	minShare = 8
 	// The headroom is at most the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20

@@ -38,9 +38,10 @@ type Env struct {
 	Logger   *slog.Logger
 	Clock    clock.Clock
 	Registry *prometheus.Registry
-	// ClientListeners serve clients. GroupListeners do too, at the URLs of --group-listen-client-urls.
+	// ClientListeners serve clients.
 	ClientListeners []Listener
-	GroupListeners  []Listener
+	// GroupListeners serve clients at the URLs of --group-listen-client-urls.
+	GroupListeners []Listener
 	// MetricsListeners serve only metrics and health checks.
 	MetricsListeners []Listener
 	// PeerListeners serve other members.

@@ -35,7 +35,7 @@ func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 // maxTokenTTL is the largest number of seconds that fits in a time.Duration.
 const maxTokenTTL = uint(1<<63-1) / uint(time.Second)
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *AuthOptions) Validate() []error {
 	var errs []error
 	if _, _, err := auth.ParseTokenSpec(o.Token); err != nil {

@@ -101,7 +101,7 @@ func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, h
 	}
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *ClientOptions) Validate() []error {
 	var errs []error
 	if len(o.ListenURLs) == 0 {

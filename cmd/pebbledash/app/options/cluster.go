@@ -71,7 +71,8 @@ func (o *ClusterOptions) Complete(name string) {
 	}
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// name is the value of --name.
 func (o *ClusterOptions) Validate(name string) []error {
 	var errs []error
 	if len(o.AdvertisePeerURLs) == 0 {

@@ -93,7 +93,7 @@ func (o *CheckOptions) features() (map[string]bool, error) {
 	return on, nil
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *CheckOptions) Validate() []error {
 	var errs []error
 	if _, err := o.features(); err != nil {

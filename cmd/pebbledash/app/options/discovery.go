@@ -92,8 +92,8 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 			"setting only in its configuration file.")
 }
 
-// Validate returns all errors. hasInitialCluster is true if --initial-cluster was given, and hasData is true if the
-// member already has data.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// hasInitialCluster is true if --initial-cluster was given, and hasData is true if the member already has data.
 func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	var errs []error
 	if o.V2 != "" && !hasData {

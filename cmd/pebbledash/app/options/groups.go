@@ -45,7 +45,7 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 		"Distribute the groups' leaders over the members. By default one member leads all groups.")
 }
 
-// Validate checks the section's flags, and returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *GroupOptions) Validate() []error {
 	var errs []error
 	for _, u := range o.ListenURLs.list() {

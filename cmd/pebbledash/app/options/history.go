@@ -47,7 +47,7 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 			"1073741824,pods#268435456. The oldest versions are deleted first.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *HistoryOptions) Validate() []error {
 	_, errs := o.config()
 	return errs

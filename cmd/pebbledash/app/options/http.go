@@ -30,7 +30,7 @@ func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 		"Host names that are accepted for HTTP without TLS, comma-separated; empty or * for all.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *HTTPOptions) Validate() (errs []error) {
 	if _, err := o.origins(); err != nil {
 		errs = append(errs, fmt.Errorf("--cors: %w", err))

@@ -39,7 +39,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 			"group/resource#n. Example: events#50,leases#100.")
 }
 
-// Validate checks the section's flags, and returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *LimitOptions) Validate() []error {
 	var errs []error
 	for _, f := range []struct {

@@ -56,7 +56,7 @@ func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Logger, "logger", o.Logger, "No effect. Accepted for compatibility with etcd, where the value is \"zap\".")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *LoggingOptions) Validate() []error {
 	var errs []error
 	if _, ok := logLevel(o.Level); !ok {

@@ -60,7 +60,7 @@ func (o *MemberOptions) Complete() {
 	}
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *MemberOptions) Validate() []error {
 	var errs []error
 	if o.Name == "" {

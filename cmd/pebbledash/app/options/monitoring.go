@@ -52,7 +52,7 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 			"Set this flag on all members.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *MonitoringOptions) Validate() []error {
 	errs := append(o.ListenMetricsURLs.checkBind("listen-metrics-urls"),
 		o.ListenOperatorsURLs.checkBind("listen-operators-urls")...)

@@ -140,7 +140,7 @@ func (o *Options) host() string {
 	return "localhost"
 }
 
-// Validate returns all errors.
+// Validate checks the flags of all sections, and returns an error for each problem that it finds.
 func (c CompletedOptions) Validate() []error {
 	var errs []error
 	errs = append(errs, c.o.Obsolete.Validate()...)

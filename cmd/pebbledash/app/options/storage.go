@@ -76,7 +76,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 			"default is at most 1/64 of the memory limit.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *StorageOptions) Validate() []error {
 	var errs []error
 	if o.CompactionMode != compactionPeriodic && o.CompactionMode != compactionRevision {

@@ -106,7 +106,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"Cipher suites for TLS 1.2, comma-separated, named as in Go's crypto/tls; empty for Go's defaults.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *SecurityOptions) Validate() []error {
 	errs := append(o.Client.validate(), o.Peer.validate()...)
 	if o.Peer.AutoTLS && o.Peer.CertFile == "" {

@@ -41,7 +41,7 @@ func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 		"Number of traced requests per million, in addition to requests whose clients ask for a trace.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *TracingOptions) Validate() []error {
 	var errs []error
 	if o.ConfigFile != "" && o.Distributed {

@@ -38,7 +38,7 @@ func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. The default is at most an eighth of a container's memory limit.")
 }
 
-// Validate returns all errors.
+// Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *WatchCacheOptions) Validate() []error {
 	var errs []error
 	if o.DefaultSize < 0 || o.DefaultSize > maxWatchCacheSize {

@@ -119,8 +119,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 }
 
 // guardUnselectedClaims looks up the PersistentVolumeClaims of the workloads that the plan updates. It calls
-// guardDeletingClaim for each claim that is being deleted, unless its step is already Urgent. The plan can lack such a
-// claim if the user has selected a workload but not its claims.
+// guardDeletingClaim for each claim that is being deleted, unless the plan already has an Urgent step for it. The plan
+// can lack a step for a claim if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {

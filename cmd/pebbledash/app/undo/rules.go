@@ -43,6 +43,7 @@ type rule struct {
 	// risk is the warning for an object that is restored despite the rule. It describes the irreversible effect.
 	risk string
 	// kinds holds patterns for the Kubernetes kinds that the rule applies to, such as "*.rbac.authorization.k8s.io".
+	// ruleFor can also choose the rule by an object's content, whatever its kind.
 	kinds []string
 }
 

@@ -58,7 +58,7 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	specificity Specificity
-	// old is the object's version at the target moment.
+	// old is the object's version at the moment that the undo returns to.
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured

@@ -21,7 +21,7 @@ var (
 	errDiskUnknown = errors.New("its disk may be gone")
 )
 
-// pastVolume is the history of a PersistentVolume since the target moment.
+// pastVolume is the history of a PersistentVolume since the moment that the undo returns to.
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
@@ -32,7 +32,7 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the moment that the undo returns to.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a volume that started to use it after the target moment.
+	// newUserOfDisk maps a disk to the name of a volume that started to use it after the undo's target moment.
 	newUserOfDisk map[string]string
 }
 
