@@ -32,11 +32,11 @@ const (
 	// keptAnswers selects the memory [budget] for short answers, and for the answers of calls that are unsafe to
 	// repeat. The server queues these answers even if the budget is full. While it is full, new calls must wait.
 	keptAnswers = iota
-	// fittingReads is the memory [budget] for queued answers of read-only calls that fit into the stream's send window.
+	// fittingReads selects the memory [budget] for read-only calls whose answers fit into the stream's send window.
 	// Only connection-level flow control can delay these answers.
 	fittingReads
-	// wideReads is the budget for read-only calls whose answers exceed the stream's send window. These answers wait
-	// until the client reads that stream.
+	// wideReads selects the memory [budget] for read-only calls whose answers exceed the stream's send window. These
+	// answers wait until the client reads that stream.
 	wideReads
 	answerKinds
 )
@@ -88,8 +88,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked queues a call until the memory budget b has room for its answer. If the connection has no memory left
-// for the call's request, postponeLocked resets the call and returns false.
+// postponeLocked queues a call until the memory budget b is no longer full. If the connection has no memory left for
+// the call's request, postponeLocked resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()

@@ -110,7 +110,7 @@ type Call struct {
 	longMessage *LongMessage
 	// onEnd is the callback passed to OnEnd. It is called at most once.
 	onEnd func(error)
-	// timeLimit is the time limit passed to OnEnd, or zero. When it passes, onEnd is called with ErrTimeLimit.
+	// timeLimit is the time limit given to OnEnd, or zero. At that time, onEnd is called with ErrTimeLimit.
 	timeLimit time.Time
 }
 
@@ -176,7 +176,7 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error. If the memory budget for unsent answers is exhausted, it may
+// answer ends a unary call with a message or an error. If the memory [budget] for unread answers is full, it may
 // instead drop the message and leave the call open. The handler then runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {

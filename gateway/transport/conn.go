@@ -71,8 +71,8 @@ type conn struct {
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room wakes the connection's reader, which blocks in waitForRoom while there is too much unwritten output or too
-	// many canceled calls still run.
+	// room wakes the connection's reader from waitForRoom. The reader waits there while too much output is unwritten,
+	// or while too many canceled calls are still running.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int

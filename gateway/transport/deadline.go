@@ -10,8 +10,8 @@ import (
 // deadlines enforces the deadlines of a connection's calls. A single timer is set to the earliest deadline. Most calls
 // end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
-	next    time.Time // earliest time for the next scan for expired calls; see scanPause
-	rest    time.Time // earliest time for the next scan of the calls
+	next    time.Time // when the timer fires; zero if it is not set
+	rest    time.Time // earliest time for the next scan for expired calls; see scanPause
 	timer   *time.Timer
 	stopped bool
 }

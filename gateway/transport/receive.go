@@ -35,9 +35,9 @@ func (c *conn) read(onReady func()) error {
 		if err != nil {
 			return err
 		}
-		// The client has acknowledged the ping after GOAWAY, and its earlier streams are registered. Refuse new
-		// streams.
 		if c.heardClosing {
+			// The client has acknowledged closingPing, which follows the first GOAWAY. All streams that it opened
+			// before the ack are now registered, so refuse new ones.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)

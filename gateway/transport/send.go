@@ -52,8 +52,8 @@ type sender struct {
 	// probePending is set while the server delays its ack of a ping that a grpc-go client sent to size its flow-control
 	// windows (see windowProbe).
 	probePending bool
-	// probeAckEnd is the offset in the connection's output just past the latest ack of a flow-control ping (see
-	// windowProbe).
+	// probeAckEnd is the offset in the connection's output just past the latest ack of a windowProbe ping, which
+	// grpc-go clients send to size their flow-control windows.
 	probeAckEnd int64
 	corks       corks
 

@@ -17,7 +17,7 @@ import (
 // without events. The events are read from the store only for the watchers that want them, and other watchers are not
 // delayed:
 //
-//  1. If there are watchers, the publisher pins a view of the revision's changes, which compaction
+//  1. If there are watchers, PublishBulk pins a view of the revision's changes, which compaction
 //     cannot affect. The revision gets its own segment of the window.
 //  2. The hub stops adding events to the watched spans that overlap the deleted ranges, so their
 //     watchers fall behind. If there are such watchers, a goroutine loads the events from the view.

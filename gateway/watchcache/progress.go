@@ -41,8 +41,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Load the hub's revision first. If w has no queued events afterwards and is idle, it has received everything up to
-	// that revision (invariant 4 in doc.go).
+	// Load Hub.fanned before w.queued. If w is then idle and not queued, it has received everything up to the loaded
+	// revision (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued

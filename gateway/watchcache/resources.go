@@ -216,7 +216,7 @@ func (rs *resources) addEvents(events []*Event) {
 }
 
 // invalidate drops the cached events and objects of each resource that the bulk delete b touches. They would be stale,
-// because a bulk delete's events are not cached. REQUIRES: Hub.publishMu is held.
+// because a bulk delete's events never reach the resources' caches. REQUIRES: Hub.publishMu is held.
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -233,8 +233,8 @@ func (rs *resources) invalidate(b *bulk) {
 	}
 }
 
-// shrinkHistories halves the largest per-resource event buffers (type history) until their total size is within the
-// memory limit for recent events.
+// shrinkHistories halves the largest per-resource event buffers ([history]) until the total size of all these buffers
+// is within the memory limit for recent events.
 func (rs *resources) shrinkHistories() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)

@@ -109,8 +109,8 @@ const (
 	More
 )
 
-// maxSteps limits the work of one call of Next. At the limit, Next returns [More]. Serving an up-to-date watcher is one
-// step. Serving a watcher that is catching up counts as several.
+// maxSteps limits the work of one call of Next. At the limit, Next returns [More]. Serving a watcher is one step, or
+// several if the watcher is catching up on past events.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
@@ -184,8 +184,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether [Stream.Next] has another watcher to serve in its current pass over the watchers. It returns
-// false if the next watcher is still catching up on past events.
+// InCycle reports whether [Stream.Next] has another watcher to serve in its current cycle over the watchers. It returns
+// false if that watcher is still catching up on past events.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
@@ -480,7 +480,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	return revision
 }
 
-// fallBehind marks w as lagging, and schedules it to catch up on the events that it has missed.
+// fallBehind marks w as behind, and schedules it to catch up on the events that it has missed.
 func (s *Stream) fallBehind(w *Watcher) {
 	s.behind++
 	s.hub.behind.Add(1)

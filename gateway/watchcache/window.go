@@ -37,7 +37,7 @@ type segment struct {
 	// bulk is the segment's bulk delete, or nil. It must not be read until segment.n is positive. A segment with a bulk
 	// delete has only one batch, which holds any other events of the delete's revision.
 	bulk *bulk
-	// bytes is the segment's size, and events is its number of events. The publisher updates both fields. If the
+	// bytes is the segment's size, and events is its number of events. window.publish updates both fields. If the
 	// segment holds a bulk delete, window.grow updates them too.
 	bytes, events int64
 }
@@ -125,7 +125,7 @@ type window struct {
 	published atomic.Int64
 	// Invariant: the window has every event with a revision above start.
 	start atomic.Int64
-	// last is the segment to which the publisher appends.
+	// last is the segment to which window.publish appends. Hub.publishMu guards it.
 	last *segment
 	// onEvents, if set, is called with events before they are published.
 	onEvents func(events []*Event)
@@ -238,7 +238,7 @@ func (w *window) grow(b *bulk, size, events int64) {
 	}
 }
 
-// reset empties the window, which then begins after revision base. Only the publisher calls it.
+// reset empties the window, which then begins after revision base. REQUIRES: Hub.publishMu is held.
 func (w *window) reset(base int64) {
 	seg := &segment{base: base}
 	w.mu.Lock()
