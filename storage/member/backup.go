@@ -60,7 +60,8 @@ type Checkpoint struct {
 	Unconfirmed bool
 	// Compacted is the compacted revision.
 	Compacted int64
-	// Mark holds Revision, plus the data needed to check later that a cluster has the same history up to that revision.
+	// Mark holds Revision, plus the data needed to check later that a cluster has the same sequence of revisions up to
+	// that one.
 	Mark backup.Mark
 	// Time is a moment at which Revision was the newest revision.
 	Time time.Time

@@ -17,7 +17,7 @@ import (
 )
 
 // ErrDiverged means that a backup's last revision (its [backup.Mark]) is not in this cluster's sequence of revisions.
-// This can happen after the cluster is restored. It is also returned if that revision is too old to be checked.
+// This can happen after the cluster is restored. The error is also returned if that revision is too old to be checked.
 var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -42,8 +42,8 @@ type lineage struct {
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the [backup.Mark] that identifies rev in this cluster's history. If rev is compacted, it returns
-// mvcc.ErrCompacted and a Mark without a checksum.
+// mark returns the [backup.Mark] that identifies rev in this cluster's sequence of revisions. If rev is compacted, it
+// returns mvcc.ErrCompacted and a Mark without a checksum.
 //
 // REQUIRES: all groups have applied their changes up to rev.
 //
@@ -128,7 +128,7 @@ func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta
 	return d, bk.backend.maxCompacted(), nil
 }
 
-// CheckMark checks that mark names a revision of this cluster's current history. It returns ErrDiverged if not, as can
+// CheckMark checks that mark names a revision that this cluster has created. It returns ErrDiverged if not, as can
 // happen after the cluster is restored from a backup. See [backup.Mark].
 func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	head, err := m.ReadIndex(ctx)

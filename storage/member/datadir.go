@@ -98,7 +98,7 @@ type DataDir struct {
 	dir    string
 	lock   io.Closer
 	logger *slog.Logger
-	// newest is the highest version of the data formats that this process can read.
+	// newest is the highest data format level that this process can read.
 	newest group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile

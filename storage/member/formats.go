@@ -175,8 +175,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles methodFormats. It records the requested format level in the data directory, and returns the newest
-// level that this member can read.
+// serve handles methodFormats. It returns the newest format level that this member can read. If the request carries a
+// higher level than the data directory has, serve first records that level there.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

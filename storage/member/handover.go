@@ -55,7 +55,7 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// ErrTimeout is harmless here: a member other than the chosen successor has become the leader.
+			// Do not warn about ErrTimeout: it means that a member other than the chosen successor now leads.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -189,7 +189,7 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	candidates := ho.candidates(ctx)
-	// Receives each candidate's ID, or 0 if it is not ready to be the sequencer.
+	// ready receives each candidate's ID, or 0 if the candidate is not ready to be the sequencer.
 	ready := make(chan uint64, len(candidates))
 	for pending := 0; len(candidates)+pending > 0; {
 		// A candidate may hang and never answer. Wait at most one tick for it before also asking the next candidate.

@@ -337,7 +337,7 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Retry. That is safe: Versions returns ErrBulkDiffers before it adds any version to w.
+		// Retry. That is safe: r.store.Versions returns ErrBulkDiffers before it adds any version to w.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -25,9 +25,9 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
-	// changed omits the keys that have no version after head.From. visible, if not nil, reports whether the caller may
-	// see a key. Both come from the [VersionsRequest].
+	// changed omits the keys that have no version after head.From (see VersionsRequest.Changed).
 	changed bool
+	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int

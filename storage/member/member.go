@@ -11,8 +11,8 @@ import (
 
 // Member is one running member. All methods may be called concurrently.
 //
-// A Member consists of components, such as readPath and membership, each with its own state and locks. Only Member
-// refers to all of them.
+// A Member consists of parts, such as readPath and membership, each with its own state and locks. Only Member refers to
+// all of them.
 type Member struct {
 	*env
 	backend *backend

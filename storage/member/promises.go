@@ -17,7 +17,7 @@ type promises struct {
 	backend *backend
 	network *network
 
-	// newest is the last [revline.Promise] received from the sequencer, or nil if none has arrived.
+	// newest is the most recent [revline.Promise] received from the sequencer, or nil if none has arrived.
 	newest atomic.Pointer[revline.Promise]
 }
 

@@ -12,19 +12,27 @@ import (
 
 // The methods that members call on each other. The numbers are part of the protocol between members.
 const (
+	// methodDo asks the sequencer to run a write request, and to return the result.
 	methodDo byte = iota + 1
+	// methodPoint asks the sequencer which revision and log indexes a linearizable read must wait for.
 	methodPoint
+	// methodRenew asks the sequencer to renew a lease.
 	methodRenew
+	// methodTimeToLive asks the sequencer for a lease's granted and remaining TTL.
 	methodTimeToLive
+	// methodMembers asks the sequencer to change the membership (see [memberChange]), and to return the member list.
 	methodMembers
 	// methodJoin asks for the cluster's ID, routes and members. Any member serves it, even to a caller that has not
 	// joined yet.
 	methodJoin
+	// methodRecords asks the sequencer for the current version of a table of records, such as the auth table.
 	methodRecords
+	// methodLinearizableMembers asks the sequencer for a member list that includes every acknowledged change.
 	methodLinearizableMembers
 	// methodHash asks a member for a checksum of its keys and values. It may be called on any member.
 	methodHash
-	// methodDoChecked is like methodDo, but its payload begins with a TableVersion.
+	// methodDoChecked is like methodDo, but its payload begins with a [TableVersion]. The sequencer refuses the write
+	// if that table of records has changed since the caller checked the request.
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
@@ -37,8 +45,9 @@ const (
 	methodAppliedIndexes
 	// methodTokenKeys asks a member for the keys with which it signs auth tokens. It may be called on any member.
 	methodTokenKeys
+	// methodWorkCounter asks the sequencer for a counter that grows while it works on large requests.
 	methodWorkCounter
-	// methodLeaving may be called on any member. It announces that the caller is stopping.
+	// methodLeaving tells a member that the caller is stopping. It may be called on any member.
 	methodLeaving
 	// methodReport asks a member for its health report (see Config.Report). It may be called on any member.
 	methodReport

@@ -212,7 +212,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // after a crash that the change is committed. Even if all members crash right after the change is acknowledged, any
 // majority of the new membership can then elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// An empty entry after a membership change makes members save their commit index. Skip this entry in two cases:
+	// Do not propose the empty entry in two cases:
 	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
 	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit.
 	//     Acknowledge the change now, as etcd does, before this member loses its leadership.
