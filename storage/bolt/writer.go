@@ -84,8 +84,7 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page number that Plan computed for the start of the top-level tree, Writer.names. It comes from
-	// Layout.namesPage, and is 0 during Plan.
+	// planned is Layout.namesPage: the first page after the last bucket's rows and any padding. It is 0 during Plan.
 	planned uint64
 	// names is the top-level tree, which lists the buckets by name. rows is the tree of the bucket that is being
 	// written, and name is that bucket's name.
@@ -142,8 +141,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: cannot reserve pages: a key length of %d bytes exceeds the limit", maxKey)
 	}
-	// Reserve enough leaf pages for the worst case. The constant is the number of bytes that rows then fill in a page:
-	// all but the header and up to 1/maxWaste of unused space. The last leaf may be almost empty.
+	// Reserve enough leaf pages for the worst case, in which a page loses its header and 1/maxWaste of its space. The
+	// last leaf may be almost empty.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2

@@ -41,7 +41,7 @@ func newDB(db *pebble.DB) *DB {
 	return d
 }
 
-// touches reports whether a running DB.Replace overlaps [lower, upper). A nil bound is unbounded.
+// touches reports whether a running [Replace] overlaps [lower, upper). A nil bound is unbounded.
 func (r *replacement) touches(lower, upper []byte) bool {
 	return r.done != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
 }

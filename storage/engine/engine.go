@@ -78,8 +78,8 @@ const (
 // runs returns the number of sorted runs at which an LSM compaction starts. Each memtable flush adds one run.
 func (c *Config) runs() int {
 	// The smaller the memtables, the more flushes it takes to trigger an LSM compaction. With a fixed number of
-	// flushes, Pebble would write 1.3 times as much to disk with 8 MiB memtables as with 32 MiB ones (measured with 1
-	// KiB puts).
+	// flushes, Pebble would write 1.3 times as much to disk with 8 MiB memtables as with 32 MiB ones (measured with
+	// 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 

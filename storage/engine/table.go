@@ -37,7 +37,7 @@ func setTableOptions(opts *pebble.Options) {
 // objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack sets opts for strong compression and no automatic LSM compactions (see Config.Packed).
+// pack tunes opts for strong compression, and to avoid LSM compactions (see Config.Packed).
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes

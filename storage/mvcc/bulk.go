@@ -247,7 +247,8 @@ func (b *Batch) addBulk(r *effectReader) error {
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
 
-// encode returns the value of a 'b' row. The encoding is part of the file format, and should not be changed.
+// encode returns the value of the row that stores a pending bulk delete (a 'b' row). The encoding is part of the file
+// format, and should not be changed.
 //
 // The row holds d's fields in order, except the revision. Numbers are varints, and byte strings have a length prefix.
 func (d *bulkDelete) encode() []byte {

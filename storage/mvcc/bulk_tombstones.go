@@ -19,10 +19,10 @@ type bulkKeys struct {
 	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
 	// range.
 	scan *Scanner
-	// attached iterates over the 'a' rows, which list the keys attached to the lease. It is set only if d deletes a
-	// lease's keys.
+	// attached iterates over the lease's attachments ('a' rows), which list its keys. It is set only if the bulk delete
+	// removes a lease's keys.
 	attached *engine.Iterator
-	// data looks up the versions of each key if the bulk delete removes a lease's keys.
+	// data looks up the versions of each attached key. It is set only if the bulk delete removes a lease's keys.
 	data *engine.Iterator
 	// earlier holds the pending bulk deletes that have a lower revision than the one being iterated (bulkKeys.d).
 	earlier bulkDeletes
@@ -173,8 +173,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: s.scrubMu keeps out snapshot restores ([Ingest.Commit]), Scrub and other calls of WriteTombstones. While it
-	// is held, only this call can remove a BulkDelete from s.pending().
+	// NB: s.scrubMu blocks the ingest of a raft snapshot ([Ingest.Commit]), Scrub and other calls of WriteTombstones.
+	// While it is held, only this call can remove a BulkDelete from s.pending().
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
@@ -193,7 +193,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if d.Lease != 0 {
 		// NB: when d deletes a lease's keys, s.commitMu must be held from this scan until d.at (the last key processed)
 		// is updated. The reason is that Batch.Commit reads d.at when it detaches a key from the lease, to decide
-		// whether d still needs the key's 'a' row (see bulkDeletes.needs).
+		// whether d still needs the key's lease attachment, its 'a' row (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -334,8 +334,8 @@ func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied in
 	// Check the key's versions, newest first, and stop after the first one that is fully applied.
 	//
 	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
-	// The rest of that entry may contain a BulkDelete that needs the 'a' row of an older version. Such a BulkDelete is
-	// not in the pending list yet (TestTombstonesAmidLongEntry).
+	// The rest of that entry may contain a BulkDelete that needs the lease attachment of an older version. Such a
+	// BulkDelete is not in the pending list yet (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -135,7 +135,7 @@ func (e *Effects) LeaseJoin(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-// LeaseLeave records that group g no longer has keys attached to a lease. It undoes LeaseJoin.
+// LeaseLeave records that group g is no longer allowed to attach keys to a lease. It undoes LeaseJoin.
 func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.kind(effectLeave)
 	e.num(id)

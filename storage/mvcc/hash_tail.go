@@ -8,9 +8,9 @@ import "context"
 // The hash at To also covers the older versions that are still live at To. These versions survive the compaction, so
 // [HashTail.HashKV] reads them from the stores.
 type HashTail struct {
-	// From is the revision of the compaction that preceded the one at To.
+	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
-	// To is the revision of the compaction that follows the one at From. The hash is computed at To.
+	// To is the revision of the new compaction, and the revision at which the hash is computed.
 	To int64
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32

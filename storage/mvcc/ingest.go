@@ -58,7 +58,7 @@ type Ingest struct {
 	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
 	// The next four fields are decoded from the snapshot's rows. They hold the sender's applied log position, its raft
-	// configuration, the revision up to which it has deleted compacted versions, and its bulk deletes.
+	// configuration, the revision up to which it has deleted compacted versions, and its pending bulk deletes.
 	applied  Applied
 	conf     []byte
 	scrubbed int64
@@ -185,8 +185,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes a snapshot's row, and saves it in the Ingest if it is needed later. Such rows hold a BulkDelete, the
-// applied index, raft's configuration, or the result of [Ingest.Scrubbed].
+// note decodes and saves a snapshot's row if the ingest needs it later. Such a row holds a pending BulkDelete, the
+// applied log position, raft's configuration, or the revision that [Ingest.Scrubbed] returns.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:

@@ -192,7 +192,7 @@ func appendRecord(dst []byte, h Head, value []byte) []byte {
 	return append(dst, value...)
 }
 
-// splitRecord decodes a 'k' row that is not a tombstone. value aliases rec.
+// splitRecord decodes a version's metadata and value (its 'k' row). rec must not be a tombstone. value aliases rec.
 func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	h.Mod = mod
 	value = rec

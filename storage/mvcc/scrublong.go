@@ -151,7 +151,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Some compacted versions of revision r.to remain, although Store.Scrubbed will now return that revision.
+		// Store.Scrubbed will now return r.to, although some of the versions that this revision replaced remain.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -36,7 +36,7 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns the pieces stored so far of a large entry that is split across several raft log entries; see
+// Staged returns the pieces that have arrived so far, if a large entry is split across several raft log entries; see
 // [Batch.Stage]. Only the applying goroutine may call it.
 func (s *Store) Staged() [][]byte { return s.staged }
 

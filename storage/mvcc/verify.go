@@ -317,7 +317,7 @@ func (v *verifier) revsRow(key, user []byte) error {
 	return err
 }
 
-// attachRow checks that an 'a' row matches the newest version of its key.
+// attachRow checks that an entry of the lease index (an 'a' row) matches the newest version of its key.
 func (v *verifier) attachRow(key, _ []byte) error {
 	if len(key) < tablePrefixLen+9 {
 		v.damage("a row that attaches a key to a lease is malformed: %x", key)
@@ -334,8 +334,8 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// checkSmallTables checks the tables of members, groups per lease, metadata, pieces of incomplete log entries, revision
-// times, leases and records.
+// checkSmallTables checks the remaining tables. They hold the members, the groups that use each lease, metadata, the
+// pieces of an incomplete log entry, the times of revisions, leases and records.
 func (v *verifier) checkSmallTables() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {

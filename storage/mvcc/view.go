@@ -134,8 +134,8 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns the position up to which the core group has applied its raft log. This position may be behind or
-// ahead of the view's Revision.
+// Applied returns the position up to which the core group has applied its raft log. Core may be behind or ahead of the
+// view's Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.
@@ -143,7 +143,8 @@ func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
 
-// set fills v from a version's revision, key and encoded metadata and value (its 'k' row). An empty rec is a tombstone.
+// set fills v with the version of key at rev. rec is the version's encoded metadata and value (its 'k' row), and is
+// empty for a tombstone.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {

@@ -16,8 +16,8 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// cur is the store that holds the change at which the walk stands. It is nil before the first call to [walk.next],
-	// and at the end of the walk.
+	// cur is the store that holds the walk's current change. It is nil before the first call to [walk.next], and at the
+	// end of the walk.
 	cur *storeWalk
 	rev Revision
 	// key is the client's key that was changed at revision rev. It is valid until the walk advances.

@@ -14,7 +14,7 @@ import (
 
 const (
 	// minCopyAge is an age, counted in segments (log files). A group's short log is copied to a new segment if its
-	// first entry is at least this old. Otherwise an idle group would keep old segments from becoming obsolete.
+	// first entry is at least this old. Without the copy, an idle group would keep old segments from becoming obsolete.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
