@@ -262,7 +262,7 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount sets c to the number of keys to delete, without scanning them all. It takes the count from an earlier
+// recount stores in c the number of keys to delete, without scanning them all. It takes the count from an earlier
 // attempt of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be updated, ok
 // is false and the caller must count the keys again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {

@@ -23,8 +23,8 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g is registered as a user of the lease. A group must register before it attaches
-	// keys to the lease. The core group stores these registrations.
+	// Joined reports whether group g has joined the lease, which means that the core group has recorded g as a user of
+	// the lease. A group must join a lease before it attaches keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
@@ -50,7 +50,8 @@ type Config struct {
 	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
 	// writes are refused during mirroring.
 	Mirroring func() bool
-	// Limits returns the bounds on how much one request may change. It is called at the start of each log entry.
+	// Limits returns the bounds on how much one request may change. It is called at the start of each log entry, and of
+	// each batch of a MultiGroup.
 	Limits func() Limits
 	// Panicked is called when the evaluation of a request panics.
 	Panicked func(op Op, cause any, stack []byte)
@@ -76,8 +77,8 @@ type Limits struct {
 	Bytes    int
 	TooLarge error
 	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit. Above the
-	// limit, Do returns an [*UncountedError]. The caller then counts the keys and retries the request, which logs their
-	// range instead (see bulk.go).
+	// limit, Do returns an [*UncountedError]. The caller then counts the keys and retries the request, which logs only
+	// their range or lease (see bulk.go).
 	Listed int
 }
 
@@ -229,8 +230,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements scope.
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing: an Evaluator revokes only leases whose keys must all be in the core
-// group (see mayRevoke), so it has no other groups to detach from the lease.
+// revoked implements scope. It does nothing, because there are no groups to detach from the lease. An Evaluator revokes
+// a lease only if no group other than core may attach keys to it (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements scope. An Evaluator assumes that a group might hold keys of any lease.

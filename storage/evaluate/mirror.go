@@ -196,8 +196,8 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions keeps the revisions that a [Mirror] request copies from another cluster from being published
-// before they are applied. It reserves the revision of the first change, if any, and the request's last revision.
+// reserveMirroredRevisions reserves the revision of a [Mirror] request's first change, if any, and the request's last
+// revision. This keeps the revisions copied from the other cluster from being published before they are applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

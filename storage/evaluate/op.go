@@ -106,7 +106,7 @@ type Txn struct {
 	Success, Failure []Op
 }
 
-// Compact drops history below Revision.
+// Compact discards the key versions that are needed only for reads below Revision.
 type Compact struct{ Revision int64 }
 
 // LeaseGrant creates a lease of TTL seconds. ID must not be 0.

@@ -80,8 +80,8 @@ type Extent struct {
 
 // Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
-	// Begin, if set, receives the number and total size of the range's key-value pairs, before the first call of Take.
-	// Setting Begin costs an extra scan of the range.
+	// Begin, if set, is called before the first call of Take. It receives the number of keys in the result, and an
+	// upper bound on their size. Setting Begin costs an extra scan of the range.
 	Begin func(Extent) error
 	// Take receives one key. kv and its bytes are valid only during the call.
 	Take func(kv *mvccpb.KeyValue) error

@@ -124,8 +124,8 @@ type lease struct {
 	unsettled bool
 }
 
-// effectiveTTL returns the seconds that the lease has left when a new sequencer takes over. This is the time left at
-// the last checkpoint, or the full TTL if there is no checkpoint.
+// effectiveTTL returns the seconds that the lease has left when a new primary takes over (see [Lessor.Promote]). This
+// is the time left at the last checkpoint, or the full TTL if there is no checkpoint.
 func (l *lease) effectiveTTL() int64 {
 	if l.remaining > 0 {
 		return l.remaining

@@ -2,7 +2,8 @@ package lease
 
 import "time"
 
-// The priority queues of leases. These constants are the values of queue.by, and index lease.due.
+// These constants identify the priority queues of leases. They are the values of queue.by, and the indexes into
+// lease.due and lease.pos.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint

@@ -409,8 +409,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken stops counting the calls that batch answers against Config.MaxCalls. The goroutine that writes to the
-// connection calls it for each batch of records that it dequeues.
+// repliesTaken is called by the connection's writer goroutine with each batch of records that it dequeues. The calls
+// answered in that batch no longer count against Config.MaxCalls.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -232,7 +232,7 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	return nil, allRefused
 }
 
-// routes returns the other member's peer URLs, beginning with the URL of the current connection.
+// routes returns the other member's peer URLs. If this member dialed the current connection, its URL comes first.
 func (p *peer) routes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()

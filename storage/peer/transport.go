@@ -284,8 +284,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// If this member has no peers at all, it is still joining the cluster. It need not add peer id, because it will
-	// soon learn the URLs of all peers.
+	// If this member has no peers at all, it is still joining the cluster. It need not add the unknown peer, because it
+	// will soon learn the URLs of all peers.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns etcd's checksum of the history up to a revision; 0 means the latest. A real etcd may instead return a
-// hash that it stored during a compaction; see IsHashKV.
+// HashKV returns etcd's checksum of the key versions up to a revision; 0 means the latest. A real etcd may instead
+// return a hash that it stored during a compaction; see IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
 // IsHashKV reports whether hash is a valid result of HashKV at a revision.
@@ -54,8 +54,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision. Also skip a compacted change, unless m.at finds it as the
-		// key's version at the revision chosen above (anchor).
+		// Skip the changes after the requested revision. Also skip a compacted change, unless it was its key's current
+		// version at the anchor revision chosen above.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

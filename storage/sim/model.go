@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the sentinel error that err wraps, if etcd's API defines that error, such as mvcc.ErrCompacted. It
-// returns nil for any other error, such as a disk failure.
+// Semantic returns the error of etcd's API that err wraps, such as mvcc.ErrCompacted. It returns nil for any other
+// error, such as a disk failure.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
