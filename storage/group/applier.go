@@ -109,7 +109,7 @@ const maxInlineBytes = 256 << 10
 // messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		// Leave long entries and configuration changes to the applier's goroutine. Applying a configuration change
+		// Leave large entries and configuration changes to the applier's goroutine. Applying a configuration change
 		// waits for the group's loop, so that loop would deadlock if it applied the change itself.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
@@ -236,7 +236,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
-	notify(later) // Answer the proposals last, so that the group's raft loop can continue meanwhile.
+	notify(later) // Call the proposals' listeners last, so that the group's loop can continue while they run.
 	return n, nil
 }
 

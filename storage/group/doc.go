@@ -21,7 +21,7 @@
 // and up to four of them may be in flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
-// A long entry is logged in pieces, and entries of other groups pass between them.
+// A very large entry is logged in pieces, and entries of other groups pass between them.
 //
 // # Files
 //
@@ -29,7 +29,7 @@
 //	proposal.go                          a caller's request and its outcome
 //	propose.go, inflight.go              epochs, evaluation into entries, and entries in flight
 //	entry.go, formats.go                 encoding and compression of entries; format levels
-//	pieces.go, placeholder.go            long entries: their pieces, and placeholders that avoid copies
+//	pieces.go, placeholder.go            large entries: their pieces, and placeholders that avoid copies
 //	log.go, logwriter.go                 a group's raft log, and the writer of all logs
 //	rowlogs.go                           raft logs in Pebble, for older data directories
 //	applier.go                           application of committed entries to the state

@@ -26,7 +26,7 @@ import (
 // compressedFormat, they have the same layout, but are compressed with S2. Compression halves the size of
 // Kubernetes' data in the log and on the network.
 //
-// An entry that is too long is split into entries of the kind "piece", followed by one of the kind "end". Each
+// An entry that is too large is split into entries of the kind "piece", followed by one of the kind "end". Each
 // of them has the original entry's epoch and number. Once decompressed and joined, they give the original
 // entry's uncompressed data (pieces.go).
 const (
@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. It takes at most one byte from each 8-byte word.
-	// worthSampling is therefore the minimum size of its input.
+	// sampled is the number of bytes that looksRandom examines. The function takes at most one byte from each 8-byte
+	// word, so worthSampling is the minimum size of its input.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

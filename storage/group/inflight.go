@@ -23,7 +23,8 @@ type inflightEntry struct {
 	data  []byte
 	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if Group.eval built the entry from requests. It must then be told when the entry is applied.
+	// evaluated is set if the evaluator (Group.eval) built the entry from requests. The evaluator must be told when
+	// such an entry is applied.
 	evaluated bool
 	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
 	applied func(index uint64)

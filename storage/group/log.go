@@ -425,7 +425,7 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// Add the remaining entries from the in-memory tail. If these entries were evicted during the disk read, the
+		// Add the remaining entries from the in-memory cache. If these entries were evicted during the disk read, the
 		// result is short, and raft requests them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}

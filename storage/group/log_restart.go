@@ -37,7 +37,7 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore completes a restore if the member crashed between ingesting the snapshot and restarting the log. It
+// finishRestore completes a restore if the member crashed between ingesting the snapshot and resetting the log. It
 // must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()

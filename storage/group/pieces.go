@@ -35,7 +35,7 @@ var (
 	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
 	ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
 	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes, the limit that applies while some members run
-	// an older version. The request had no effect.
+	// an older release. The request had no effect.
 	ErrTooLargeYet = errors.New("group: the request changes more than 48 MiB of data, which is the limit until all " +
 		"members are upgraded")
 )

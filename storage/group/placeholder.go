@@ -7,7 +7,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Raft copies the data of a leader's proposal. To avoid copying long entries, Group.proposeToRaft proposes a short
+// Raft copies the data of a leader's proposal. To avoid copying large entries, Group.proposeToRaft proposes a short
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (

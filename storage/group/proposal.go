@@ -31,7 +31,7 @@ type Proposal struct {
 	trace *tracing.Request
 }
 
-// Executor executes a Proposal. It is either the local Group, or a call that forwards the proposal to another member.
+// Executor executes a Proposal. It is either a local Group, or a pending call to the sequencer on another member.
 type Executor interface {
 	// Abandoned is called when the caller stops waiting for the outcome.
 	Abandoned()

@@ -6,7 +6,8 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// read is a ReadIndex request. It asks raft to confirm that this replica is still the group's leader.
+// read is a request to confirm that this replica is still the group's leader. Several reads can share one ReadIndex
+// request to raft.
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {
@@ -34,8 +35,8 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// serve starts a round of confirmation for the waiting reads, unless a round is in progress. It repeats the request
-// of a round that has had no answer for an election timeout.
+// serve issues one ReadIndex request for all waiting reads, unless an earlier request is still unanswered. It repeats a
+// request that has had no answer for an election timeout.
 func (q *readQueue) serve(g *Group) {
 	if len(q.asked) == 0 && len(q.waiting) == 0 || len(q.asked) > 0 && q.ticks <= g.cfg.ElectionTicks {
 		return

@@ -88,8 +88,8 @@ func (g *Group) restore(m *raftpb.Message) {
 	panic(fmt.Sprintf("group: raft asked to restore a snapshot at index %d that was never received", index))
 }
 
-// restore replaces the group's state with a snapshot's rows. It then asks the group's loop to restart the raft log at
-// the snapshot's index. A crash between the two steps leaves the state ahead of the log (see log_restart.go).
+// restore replaces the group's state with a snapshot's rows. It then asks the group's loop to reset the raft log to
+// begin after the snapshot. A crash between the two steps leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	// Tell the observer to refuse reads below revision Rows.Floor(), because the snapshot may lack the versions that
 	// they need. This must happen before Commit makes the snapshot's rows visible.

@@ -226,6 +226,7 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 
 // BeginMultiGroup declares which groups the multi-group requests may change. Until SettleMultiGroup is called, the
 // revisions of these requests count as unapplied in those groups. This covers both outstanding and later requests.
+// Each call replaces the previous set of groups.
 func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -151,7 +151,7 @@ func (m *merge) enforceLimit() (dropped bool) {
 	return true
 }
 
-// publication holds the data for one call to the [Sink]: the next events, up to publication.revision.
+// publication is one update for the [Sink]. It carries the next events, up to publication.revision.
 type publication struct {
 	events []*mvccpb.Event
 	// bulk holds the spans of the revision's bulk deletes.

@@ -81,9 +81,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's log entries from index first on were never committed. If another group has carried out a decision (a
-	// multi-group change) with such an index, core's log lacks the committed decision. The earlier checks can miss
-	// this, because the committed and the uncommitted entry may have the same index and effects.
+	// Core's log entries from index first on were never committed. If another group has logged or applied its part of a
+	// multi-group change that was decided at such an index, core's log lacks the committed decision. The earlier checks
+	// can miss this, because the committed and the uncommitted entry may have the same index and effects.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -242,8 +242,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether the member's replicas prove that the log entry w was never committed (docs/protocol.md,
-// section 8).
+// isAbandoned reports whether the member's replicas prove that the log entry w was never committed
+// (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
 	// A new epoch first completes all committed multi-group changes, and then hands out higher revisions. So the log
