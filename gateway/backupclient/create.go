@@ -39,7 +39,7 @@ type Options struct {
 	onBegin func(line string, mark backup.Mark)
 }
 
-// Run adds a backup to a repository. The backup is incremental if the cluster's history continues from the previous
+// Run adds a backup to a repository. The backup is incremental if the cluster's revisions continue from the previous
 // backup.
 func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options) (*backup.Manifest, error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -173,14 +173,14 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the [backup.Line] (one unbroken history of the cluster) that a new full backup belongs
+// chooseLine returns the name of the [backup.Line] (one unbroken sequence of revisions) that a new full backup belongs
 // to.
 //
-// The backup joins the previous backup's line if the member confirms that its history continues that line. If the
+// The backup joins the previous backup's line if the member confirms that its revisions continue that line. If the
 // member can neither confirm nor deny this, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// A new [backup.Line] (one unbroken sequence of revisions) needs a name. Derive it only from the cluster ID and the
-	// previous backup, so that concurrent backups choose the same name.
+	// Derive the name of a new [backup.Line] only from the cluster ID and the previous backup, so that concurrent
+	// backups choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {

@@ -4,8 +4,8 @@
 //
 // # Invariants
 //
-//  1. Backups are grouped into lines, each of which is one unbroken history of a cluster. A backup joins a
-//     line only if the member has confirmed that its history contains the line's newest position (a
+//  1. Backups are grouped into lines, each of which is one unbroken sequence of a cluster's revisions. A backup joins a
+//     line only if the member has confirmed that its own revisions include the line's newest position (a
 //     backup.Mark). So a cluster that was restored or replaced begins a new line.
 //  2. A Follower keeps its position only in the repository, and buffers no changes. It may be killed at
 //     any time.

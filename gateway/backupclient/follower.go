@@ -228,7 +228,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 }
 
 // onBackupBegin is called when a backup begins. From then on, segments are stored in that backup's [backup.Line], an
-// unbroken history of the cluster.
+// unbroken sequence of the cluster's revisions.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -16,7 +16,7 @@ const (
 	// followInterval is how often a member polls the other members for new audit log records.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches limits the calls of Config.Fetch to one member per followInterval.
+	// maxFetches is the maximum number of Config.Fetch calls for each other member in one round of polling.
 	maxFetches = 32
 	cursorLen  = 8
 )

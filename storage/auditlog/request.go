@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb is the kind of a write request to kube-apiserver, such as create or delete.
+// Verb classifies a write request to kube-apiserver by the effect that it may have had on its object. Remove and
+// Finalize are not verbs of Kubernetes.
 type Verb string
 
 // The values of Verb. They are part of the file format.

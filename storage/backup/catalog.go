@@ -97,14 +97,14 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 // ClusterID returns the ID of the cluster from which l's backups were taken.
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
-// Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken history of a cluster.
+// Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken sequence of revisions.
 type Span struct {
 	From, To Point
 	// steps holds, in order, every backup and segment that ends within the span.
 	steps []step
 }
 
-// step is a full backup or a [Segment] of later changes, together with the revision and time at which it ends.
+// step is a backup (full or incremental) or a [Segment], together with the revision and time at which it ends.
 type step struct {
 	Point
 	backup  *Manifest
@@ -161,7 +161,7 @@ type Hole struct {
 	To Point
 	// Next is the first segment after the hole.
 	Next Segment
-	// Bridged is true if the same [Line] has a backup after the start of the hole. Restores are possible again from
+	// Bridged is true if the same [Line] has a backup with a revision above Hole.From. Restores are possible again from
 	// that backup on.
 	Bridged bool
 }

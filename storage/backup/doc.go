@@ -10,8 +10,9 @@
 //   - A change set holds the changes between two revisions. An incremental backup is the previous backup plus an
 //     increment, which is the change set from that backup to this one.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
-//   - A line is one unbroken history of a cluster. Restoring or replacing the cluster begins a new line. Backups and
-//     segments combine only within a line. A member checks a [Mark] to confirm that its history continues a line.
+//   - A line is one unbroken sequence of a cluster's revisions. Restoring or replacing the cluster begins a new line.
+//     Backups and segments combine only within a line. A member checks a [Mark] to confirm that its revisions continue
+//     a line.
 //   - In a bucket, a file's generation is the ID of the backup that was newest when the file was written.
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
@@ -25,7 +26,7 @@
 //	create.go               creation of full and incremental backups
 //	changes*.go             format, writer and reader of change sets
 //	segment.go              names, compression and storage of segments
-//	mark.go                 marks, which tell apart equal revisions of different histories
+//	mark.go                 marks, which tell apart equal revision numbers of different lines
 //
 //	catalog.go              a repository's lines, with their restorable spans and holes
 //	plan.go                 choice of the backup and segments for a moment

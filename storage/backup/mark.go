@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Mark identifies a revision within one history of a cluster. The number alone is ambiguous: a cluster reuses revision
-// numbers after it is restored, rolled back or replaced.
+// Mark identifies a revision within one unbroken sequence of a cluster's revisions. The number alone is ambiguous: a
+// cluster reuses revision numbers after it is restored, rolled back or replaced.
 //
 // The JSON of a Mark is part of the file format.
 type Mark struct {

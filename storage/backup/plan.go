@@ -61,7 +61,7 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	return c.Newest("")
 }
 
-// lines returns the [Line] (one unbroken history of a cluster) with the given name. It returns all lines if name is
+// lines returns the [Line] (one unbroken sequence of revisions) with the given name. It returns all lines if name is
 // empty.
 func (c *Catalog) lines(name string) ([]*Line, error) {
 	if len(c.Lines) == 0 {
@@ -97,7 +97,7 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that reaches furthest. Normally this is the line with the newest backup.
+// newestEnd returns the end of the [Line] that has the newest data. Normally this is the line with the newest backup.
 // But if that backup holds outdated data, another line of the same cluster may end later, and is chosen instead.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
@@ -172,7 +172,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 }
 
 // lineAt returns a plan that restores the state at the given time or revision. The plan uses only files of l, which is
-// one unbroken history of a cluster. lineAt returns nil if these files do not cover that point.
+// one unbroken sequence of revisions. lineAt returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	// Find the two consecutive steps (backups or segments) that enclose the moment. After a clock jump, several pairs
 	// may enclose at.Time. In that case, choose the pair with the shortest interval.

@@ -225,7 +225,7 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		rs.leases.addFallback(l)
 	}
 	// Check that the change set continues the restored state: its checksum for from.Revision must equal from.Sum. The
-	// revision number is not enough, because another history of the cluster may reuse it (see [Mark]).
+	// revision number is not enough, because a cluster that was restored or replaced may reuse it (see [Mark]).
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -36,10 +36,11 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	}
 	interval := max(now.Sub(previous.Time), 0)
 	if scheduled == 0 {
-		// Backups have no schedule, so expect the interval between the two previous backups.
+		// Without a schedule, expect the interval between the two previous backups, but at least minInterval.
 		scheduled = max(previous.Interval, minInterval)
 	}
-	// Advance by the time since the previous backup, but at most by the expected interval between backups.
+	// Advance by the time since the previous backup, but at most by the expected interval between backups. Steady time
+	// never goes back, even if the clock does.
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
@@ -72,7 +73,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// A Line (one unbroken history of a cluster) may have ended because the cluster was lost, which makes its last
+	// A Line (one unbroken sequence of revisions) may have ended because the cluster was lost, which makes its last
 	// backup valuable. So keep the last backup of each Line, unless it is older than every backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {

@@ -72,7 +72,7 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip identifies the newest stored revision of a [Line], which is one unbroken sequence of a cluster's revisions. It
+// Tip returns the [Mark] of the newest stored revision of the named [Line], one unbroken sequence of revisions. It
 // considers backup m and the line's intact segments. If m and a segment end at the same revision, Tip returns m.Mark.
 //
 // m may be nil. If there is neither a backup nor a segment, Tip returns the zero [Mark].

@@ -26,8 +26,9 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A 'c' row records an interval of revisions that the history covers: every version that was replaced in the interval
-// has been copied to the history. The row's key holds Interval.From. Its value holds Interval.To and Interval.Since.
+// A row of tableCoverage records an interval of revisions that the history covers: every version that was replaced in
+// the interval has been copied to the history. The row's key holds Interval.From. Its value holds Interval.To and
+// Interval.Since.
 //
 // Adjacent intervals of a group are merged. A gap between two intervals means that versions were lost: the history was
 // off or had failed, or this member received a snapshot.

@@ -33,12 +33,12 @@ type cut struct {
 	// class selects the versions to delete by their [class], a set of keys with the same limits. -1 selects all
 	// classes.
 	class int
-	// keep is roughly how many bytes on disk remain in c.slot after the deletion. It counts only the keys that c.class
-	// selects.
+	// keep is roughly how many bytes on disk remain in cut.slot after the deletion. It counts only the keys that
+	// cut.class selects.
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that hold the versions of c.class in the time slot c.slot.
+// bounds returns the ranges of Pebble keys that hold the versions that c.class selects in the time slot c.slot.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.pieces {
 		if c.class >= 0 && p.class != c.class {

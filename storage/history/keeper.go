@@ -37,7 +37,8 @@ type keeper struct {
 	lastMissing int64
 	// slot is the ten-minute period of the history in which the current batch of versions is stored (see [slotSpan]).
 	slot slot
-	// minNextSlot is a lower bound for k.slot, the ten-minute period under which the next batch of versions is stored.
+	// minNextSlot is a lower bound for keeper.slot, the ten-minute period under which the next batch of versions is
+	// stored.
 	minNextSlot slot
 	// nowSlot is the ten-minute [slot] during which BeginRound was called.
 	nowSlot slot

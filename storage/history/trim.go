@@ -11,8 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The 'd' rows record how far back the history is complete. There is one row for each [class], a set of keys with the
-// same limits. The row holds a time: versions from before that time may be missing. Two values are special:
+// The rows of tableForgotten record how far back the history is complete. There is one row for each [class], a set of
+// keys with the same limits. The row holds a time: versions from before that time may be missing. Two values are
+// special:
 //   - 0 means that no version is missing.
 //   - [Latest], a time in the far future, means that the history is turned off for the class.
 //
@@ -23,7 +24,7 @@ import (
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
 const retentionMargin = time.Minute
 
-// readForgotten loads st.forgotten from the 'd' rows. Each row holds the time before which a [class] of keys may lack
+// readForgotten loads st.forgotten from tableForgotten. Each row holds the time before which a [class] of keys may lack
 // versions.
 func (st *Store) readForgotten() error {
 	return each(st.db, tableForgotten, func(key, row []byte) error {
@@ -47,8 +48,8 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits applies the configured retention limits, which may have changed since the history was last opened. For
-// each [class] of keys, it updates the stored time before which versions may be missing (the 'd' row).
+// changeLimits updates tableForgotten to match the configured limits, which may have changed since the history was last
+// opened. For each [class] of keys, that table holds the time before which versions may be missing.
 func (st *Store) changeLimits() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
@@ -266,8 +267,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 }
 
 // noteMissing records that the history may be incomplete before the given time. It does so for each [class] (keys with
-// the same limits) that match accepts. It also deletes the [Usage] statistics of these classes for the period s, up to
-// revision rev.
+// the same limits) that match accepts. It also deletes the [Usage] statistics of these classes for the time slot s, up
+// to revision rev.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -302,8 +303,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the size statistics ([Usage] rows) of period s, up to revision rev. It deletes a resource's rows
-// only if match returns true for the resource's retention [class].
+// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. It deletes a resource's
+// rows only if match returns true for the resource's [class], the set of keys with the same limits.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
