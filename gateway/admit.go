@@ -111,7 +111,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the list still counts against the CPU limit for large lists (see cpuShare). If gRPC
+	// Encode the answer here, while the list still counts against the CPU limit for wide lists (see cpuShare). If gRPC
 	// encoded it later, that work would escape the limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
@@ -141,8 +141,7 @@ func (a *admitter) serveLongList(
 // admission seat, need this permission. They share half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list request has no permission to use a CPU. Only a list that takes more than one
-	// seat needs that permission.
+	// noProcessor is set while the list request holds no permission to use a CPU.
 	noProcessor bool
 }
 

@@ -81,7 +81,7 @@ type listEnd struct {
 // appendPrefix appends the part of a RangeResponse that precedes the key-value pairs: the header.
 func (e *listEnd) appendPrefix(b []byte) []byte { return appendAnswerHeader(b, e.header) }
 
-// appendSuffix appends the fields that follow the keys.
+// appendSuffix appends the part of a RangeResponse that follows the key-value pairs: More and Count.
 func (e *listEnd) appendSuffix(b []byte) []byte {
 	if e.more {
 		b = pbencode.AppendNum(b, rangeMore, 1)

@@ -62,8 +62,7 @@ type migration struct {
 	// Base is the compacted revision of the migration's first snapshot.
 	//
 	// Base must not change during a migration. Older versions of "pebbledash migrate" compare it with the compacted
-	// revision of their own snapshot. This is how they detect that the source has compacted uncopied revisions, a gap
-	// that they cannot fill (see GapEnd).
+	// revision of their own snapshot. This is how they detect a gap (see GapEnd), which they cannot fill.
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// compacted before they were copied. Versions below GapEnd may be missing.

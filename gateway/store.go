@@ -103,7 +103,7 @@ type Store interface {
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes to w all changes after the revision that mark identifies.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
-	// CheckMark checks that mark identifies a revision of this cluster's current history. After a restore, an older
+	// CheckMark checks that mark identifies a revision that this cluster has created. After a restore, an older
 	// mark might not.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.

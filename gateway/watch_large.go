@@ -265,7 +265,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 type wholeResponse struct {
 	parts [][]byte
 	size  int
-	// taken receives a value each time gRPC frees one of the buffers in m.parts.
+	// taken receives a value each time gRPC frees one of the buffers in wholeResponse.parts.
 	taken chan struct{}
 }
 

@@ -40,7 +40,8 @@ type Config struct {
 	// MaxInflight limits concurrent reads, and MaxMutatingInflight limits concurrent writes. Both count seats: a
 	// running request takes one seat, and a large list takes several. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
-	// Resources limits the seats of individual resources, such as pods. The two limits above still apply.
+	// Resources limits the seats of individual resources, such as pods. MaxInflight and MaxMutatingInflight
+	// still apply.
 	Resources route.Numbers
 	// Prefix is the prefix of the resources' keys. "" means kube-apiserver's default.
 	Prefix route.Prefix

@@ -21,7 +21,7 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole is the estimated size of a list that covers the entire resource.
+	// whole predicts the size of the answer to a list request that covers all of the resource's keys.
 	whole estimate
 	// part predicts the size of the answer to a list request that covers only some of the resource's keys.
 	part estimate

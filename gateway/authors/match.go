@@ -282,7 +282,7 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// It is certain that r removed the object only if the object had finalizers. Otherwise r may be an ordinary
+		// If the object had finalizers, r has certainly removed it. Otherwise r may be an ordinary
 		// update that succeeded while another request removed the object.
 		if hadFinalizers {
 			return certainMatch

@@ -71,9 +71,9 @@ type Monitor struct {
 	samples []*sample
 	// latest is the newest sample. It is not always stored in samples.
 	latest *sample
-	// backups holds the times of the latest backups and snapshots that this member has served. followed is when "backup
-	// follow" last fetched changes from it.
-	backups  []time.Time
+	// backups holds the times of the latest backups and snapshots that this member has served.
+	backups []time.Time
+	// followed is when "backup follow" was last seen fetching changes from this member.
 	followed time.Time
 
 	// collectMu guards the fields below, and is held while reports are collected. It is taken before mu.

@@ -49,7 +49,7 @@ type changesPage struct {
 	Left int64
 	// Older is the revision at which the next, older page starts. It is 0 if there is no next page.
 	Older int64
-	// Partly is set if the page omits some changes, because there were too many to read.
+	// Partly is set if the page may lack some changes, because there were too many to read or to show.
 	Partly    bool
 	Head      *historypb.Head
 	Command   string

@@ -147,7 +147,7 @@ func keyAfter(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// nextKey is the key at which the listing continues, or nil if the page is complete.
+	// nextKey is the key at which the listing continues, or nil if the page is full or no key can follow.
 	nextKey []byte
 	// end is the range end, as in a Range request.
 	end []byte

@@ -83,7 +83,7 @@ type overview struct {
 // Percent returns the used share of the quota.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
-// placedCell is a table cell with the JSON path of its value. The page's JavaScript uses the path to refresh the cell.
+// placedCell is a table cell that the page's JavaScript keeps up to date.
 type placedCell struct {
 	cell
 	// Path locates the cell's value in the JSON that the script polls.

@@ -30,7 +30,7 @@ const (
 //  3. Just before the gap ends, it repeats step 1 and deletes any keys that remain. Keys can remain if a delayed
 //     batch or a second migration wrote those revisions first, because the destination skips revisions that it has.
 //  4. It compacts the destination at the source's compacted revision. That drops the generated deletions, and leaves
-//     both clusters with the same history.
+//     both clusters with the same key versions.
 //
 // Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So if it is interrupted
 // before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.

@@ -291,7 +291,8 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	if m.head = head.Revision; m.head < dstRevision {
 		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
-	// Prefer the snapshot of an earlier attempt, then the source's history. A new snapshot is the last resort.
+	// Prefer the snapshot of an earlier attempt, then the changes that the source has not compacted. A new snapshot is
+	// the last resort.
 	if file := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}

@@ -188,7 +188,7 @@ func (m *mirror) copySnapshot(ctx context.Context, file *snapshot.File) error {
 	return m.replay(ctx, file, compacted)
 }
 
-// replay reads the history of changes from a snapshot file, and sends it to the destination.
+// replay reads the changes from a snapshot file, and sends them to the destination.
 func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int64) error {
 	err := file.Leases(ctx, func(l snapshot.Lease) error {
 		m.batch.ttls[l.ID] = l.TTL

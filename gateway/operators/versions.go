@@ -355,8 +355,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
 			// h.Since is the revision from which no versions are missing. If the history does not cover this key's
-			// resource (h.Partly), h.Since applies only to that resource. A query over all resources must not report
-			// it.
+			// resource (h.Partly), h.Since applies only to that resource. In that case, a query over all resources must
+			// not report it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

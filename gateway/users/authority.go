@@ -155,9 +155,9 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	}, fn)
 }
 
-// run implements Write and Read: it checks the caller's permission, and then performs the request. If permission is
-// denied, run fetches the latest users and roles and checks once more. This member might not have applied a newly
-// granted permission yet. If trustRefusal is set, the first denial is final.
+// run implements Write and Read: it checks the caller's permission, and then performs the request. This member might
+// not have applied a newly granted permission yet. So if permission is denied, run fetches the latest users and roles
+// and checks once more. If trustRefusal is set, the first denial is final.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error
