@@ -167,7 +167,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("more than one cluster history (backup line) contains that time or revision: %s; "+
+	return nil, fmt.Errorf("more than one backup line (an unbroken sequence of revisions) contains that time or revision: %s; "+
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 

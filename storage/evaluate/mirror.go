@@ -71,16 +71,16 @@ func (m *Mirror) Check() error {
 	last := m.After
 	for _, rev := range m.Revisions {
 		if rev.Revision <= last {
-			return fmt.Errorf("evaluate: mirrored revision %d is out of order: the previous revision is %d", rev.Revision, last)
+			return fmt.Errorf("evaluate: migrated revision %d is out of order: the previous revision is %d", rev.Revision, last)
 		}
 		if last = rev.Revision; last > mvcc.MaxImported {
-			return fmt.Errorf("evaluate: mirrored revision %d is too high", last)
+			return fmt.Errorf("evaluate: migrated revision %d is too high", last)
 		}
 		sub := int64(-1)
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: mirrored revision %d: sub-revision %d is out of range or out of order (previous: %d)",
+				return fmt.Errorf("evaluate: migrated revision %d: sub-revision %d is out of range or out of order (previous: %d)",
 					last, c.Sub, sub)
 			}
 			sub = c.Sub

@@ -262,7 +262,7 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	}
 	st.cfg.Logger.Debug("deleting old key versions from the history", "from", s.begin())
 	err = st.db.Excise(ctx, lower, upper)
-	st.cfg.Logger.Debug("deleted old key versions from the history", "from", s.begin(), "error", err)
+	st.cfg.Logger.Debug("the deletion from the history has ended", "from", s.begin(), "error", err)
 	return err
 }
 

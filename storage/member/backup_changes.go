@@ -18,7 +18,7 @@ import (
 
 // ErrDiverged means that a backup's last revision (its [backup.Mark]) is not in this cluster's sequence of revisions.
 // This can happen after the cluster is restored. The error is also returned if that revision is too old to be checked.
-var ErrDiverged = errors.New("pebbledash: the cluster's history has diverged from the backup")
+var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
 // backup.Mark.Lineage, and is part of the file format.

@@ -62,7 +62,7 @@ type spanReport struct {
 func newBackupList(environ []string) *cobra.Command {
 	cmd := newSubcommand("list", "List the backups in a repository, and the time ranges that can be restored")
 	cmd.Long = `Lists the backups, oldest first. A second table shows the time ranges that can be restored, and the
-gaps between them. Each backup belongs to a "line", which is one continuous history of a cluster.
+gaps between them. Each backup belongs to a "line", which is one unbroken sequence of revisions.
 A new line begins when the cluster is restored or replaced.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)

@@ -46,7 +46,7 @@ manifests, like "pebbledash history manifests":
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")
 	fs.StringVar(&f.line, "line", "", "Backup line to restore from, if more than one covers the moment given by --at. "+
-		"A line is one continuous history of a cluster; \"backup list\" shows the lines.")
+		"A line is one unbroken sequence of revisions; \"backup list\" shows the lines.")
 	fs.StringVarP(&f.namespace, "namespace", "n", "", "Print the objects in this namespace as manifests, instead of "+
 		"creating a data directory.")
 	fs.StringVar(&f.etcdPrefix, "etcd-prefix", route.DefaultEtcdPrefix, "The value of kube-apiserver's --etcd-prefix. "+
