@@ -59,9 +59,9 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// padded is set if the list might fit in grpcDefaultLimit, but exceeds it once padded to its estimated length (see
-	// [appendPadding]). longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
-	padded bool
+	// paddingTooLarge is set if the list might fit in grpcDefaultLimit, but exceeds it once padded to its estimated
+	// length (see [appendPadding]). longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
+	paddingTooLarge bool
 }
 
 // longListSender answers large Range requests. It sends each answer while still reading it from the store (see
@@ -89,7 +89,7 @@ func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cp
 		return err
 	}))
 	switch {
-	case l.padded:
+	case l.paddingTooLarge:
 		err = errPaddingExceedsLimit
 	case err == nil:
 		err = l.finish()
@@ -108,8 +108,8 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.part.b = l.end.appendPrefix(l.part.b)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
-	l.padded = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit
-	if l.padded {
+	l.paddingTooLarge = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit
+	if l.paddingTooLarge {
 		return errPaddingExceedsLimit
 	}
 	l.sender.codec.sent.Add(int64(size))
