@@ -35,7 +35,7 @@ type lineage struct {
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if more than
 	// half of them have been removed since, because that suggests a restart with --force-new-cluster. After such a
-	// restart, any raft group may lack changes from before the mark.
+	// restart, any raft group may lack changes from before the Mark's revision.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
 	// changes. It is only a cursor, so checkMark ignores it.
@@ -229,7 +229,8 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases and the records to store in a change set. It sets head.AllLeases.
+// backupState returns the leases and the records (cluster data, such as users) to store in a change set. It sets
+// head.AllLeases.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

@@ -26,7 +26,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
-// changesAfter returns the change set that follows a mark, and the set's head.
+// changesAfter returns the change set that follows a [backup.Mark], and the set's header.
 func changesAfter(t *testing.T, m *member.Member, after backup.Mark, allowGap bool) (*bytes.Buffer, backup.ChangesHead, error) {
 	t.Helper()
 	var changes bytes.Buffer
@@ -56,7 +56,7 @@ func addIncrement(t *testing.T, m *member.Member, r *backup.Repository) (*backup
 	return next, head.Gap
 }
 
-// addSegment adds a segment with the changes after mark, and advances mark.
+// addSegment adds a [backup.Segment] with the changes after mark, and advances mark.
 func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *backup.Mark) error {
 	t.Helper()
 	changes, head, err := changesAfter(t, m, *mark, false)
@@ -181,8 +181,8 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	require.NoError(t, errors.Join(again.Close(), m.Close()))
 }
 
-// TestRestoreLeasesAndUsers checks that leases and users are restored although they have no revisions. It restores
-// a point inside a segment, and the segment's end.
+// TestRestoreLeasesAndUsers checks that leases and users are restored although they have no revisions. It restores to a
+// point inside a [backup.Segment] (a file of changes), and to the segment's end.
 func TestRestoreLeasesAndUsers(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
@@ -303,7 +303,7 @@ func TestIncrementCarriesChanges(t *testing.T) {
 }
 
 // TestMarks checks that a backup.Mark distinguishes two clusters that were restored from one backup, although both
-// clusters have the same ID, origin and revisions.
+// clusters have the same ID, initial state and revisions.
 func TestMarks(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
@@ -313,7 +313,7 @@ func TestMarks(t *testing.T) {
 	require.NoError(t, m.CheckMark(t.Context(), base.Mark))
 	require.ErrorIs(t, one.CheckMark(t.Context(), base.Mark), member.ErrDiverged, "another origin")
 
-	// A cluster that first ran under an older release has no origin.
+	// A cluster that first ran under an older release has no description of its initial state (origin.go).
 	bumped, older := fromPlan(t, r, base.Plan(), 1000), base.Mark
 	older.Lineage = regexp.MustCompile(`"origin":\{.*?\}`).ReplaceAllString(older.Lineage, `"origin":{}`)
 	require.NotEqual(t, base.Mark, older)

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leasesAfter fetches the change set that starts after the given mark, and returns its leases and its head.
+// leasesAfter fetches the change set that starts after the given [backup.Mark], and returns its leases and its header.
 func leasesAfter(t *testing.T, m *member.Member, after backup.Mark) ([]mvcc.Lease, backup.ChangesHead) {
 	t.Helper()
 	var changes bytes.Buffer

@@ -62,8 +62,8 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
 	var unknown *peer.RemoteError
 	if errors.As(err, &unknown) {
-		// The other member runs Pebbledash's first release, which does not implement methodTime. That release uses the
-		// wall clock, so assume an offset of zero.
+		// The other member runs Pebbledash's first release, which does not implement the peer RPC methodTime. That
+		// release uses the wall clock, so assume an offset of zero.
 		return 0, nil
 	}
 	if err != nil {
@@ -77,7 +77,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
 }
 
-// serve handles methodTime. It returns this member's encoded time.
+// serve handles the peer RPC methodTime. It returns this member's encoded time.
 func (ck *clocks) serve() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(ck.now().UnixNano()))
 }

@@ -26,7 +26,7 @@ type compactions struct {
 	next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
-	// scrubDue wakes the scrubber.
+	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}
 
 	mu      sync.Mutex // guards pending; held while a compaction takes effect in the stores
@@ -97,7 +97,7 @@ func (c *compactions) wait(ctx context.Context, rev int64) error {
 	}
 }
 
-// wakeScrubber makes the scrubber check for versions to delete.
+// wakeScrubber makes the [scrubber] check for compacted versions to delete.
 func (c *compactions) wakeScrubber() {
 	select {
 	case c.scrubDue <- struct{}{}:

@@ -17,8 +17,8 @@ import (
 // the keys that are live at a chosen revision. This works because a compaction at or below that revision does
 // not affect those keys.
 
-// liveHashRequest is sent with methodHash to ask for the checksum of the live keys. A member that runs an older release
-// answers with an error. The JSON encoding is part of the protocol between members.
+// liveHashRequest is sent with the peer RPC methodHash to ask for the checksum of the live keys. A member that runs an
+// older release answers with an error. The JSON encoding is part of the protocol between members.
 type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }

@@ -231,7 +231,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"not an object", "cannot unmarshal", map[string]string{"VERSION": "[]"}},
 		{"cut off", "unexpected end of JSON input", map[string]string{"VERSION": testVersion[:90]}},
 		{"more after it", "invalid character", map[string]string{"VERSION": testVersion + testVersion}},
-		{"too long", "it has more than 65536 bytes", map[string]string{"VERSION": testVersion + strings.Repeat(" ", 1<<16)}},
+		{"too long", "the file has more than 65536 bytes", map[string]string{"VERSION": testVersion + strings.Repeat(" ", 1<<16)}},
 		{"no format", "invalid format 0", map[string]string{"VERSION": "{}"}},
 		{"format below", "invalid format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},

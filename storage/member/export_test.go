@@ -39,7 +39,8 @@ func (m *Member) GroupLeaders() (ids []uint64) {
 // IsSilent reports whether another member has sent nothing for an election timeout.
 func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
-// CompactUnnoticed compacts core without waking the scrubber. A received snapshot has the same effect.
+// CompactUnnoticed compacts core without waking the [scrubber], which deletes compacted versions. A received snapshot
+// has the same effect.
 func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
@@ -111,7 +112,7 @@ func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 // HasUnsettledChange reports whether core's log may hold a membership change that has not been applied.
 func (m *Member) HasUnsettledChange() bool { return m.reconfig.unsettled.Load() }
 
-// ReceivePromise delivers a promise as if another member had sent it.
+// ReceivePromise delivers a [revline.Promise] as if another member had sent it.
 func (m *Member) ReceivePromise(from uint64, p revline.Promise) {
 	handler{m}.Notice(from, p.Append(nil))
 }

@@ -119,9 +119,9 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	}
 }
 
-// After --force-new-cluster, the old members may still be running, with longer logs than the forced member.
-// Their promises refer to log indexes at which the forced member writes different entries. If the forced member
-// accepted such a promise, it would close revisions that it later assigns to new writes.
+// After --force-new-cluster, the old members may still be running, with longer logs than the forced member. Each
+// [revline.Promise] from them refers to log indexes at which the forced member writes different entries. If the forced
+// member accepted such a promise, it would close revisions that it later assigns to new writes.
 func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	var force atomic.Pointer[node]
 	c := newCluster(t, 3, func(cfg *member.Config) {

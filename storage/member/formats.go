@@ -17,8 +17,8 @@ import (
 // A record in the core group holds the format level (group.Formats) that members may write. The sequencer raises the
 // level in three steps, so that an older binary never encounters a newer format:
 //
-//  1. Every member, including learners, reports the newest level that it can read. If a member is
-//     unreachable, or does not implement methodFormats, the level is not raised.
+//  1. Every member, including learners, reports the newest level that it can read. If a member is unreachable, or does
+//     not implement the peer RPC methodFormats, the level is not raised.
 //  2. Every member records the new level in its data directory. From then on older binaries refuse the
 //     directory. Until this step any member can be downgraded.
 //  3. The record in the core group is written. A member that has applied it writes the new formats.
@@ -175,8 +175,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles methodFormats. It returns the newest format level that this member can read. If the request carries a
-// higher level than the data directory has, serve first records that level there.
+// serve handles the peer RPC methodFormats. It returns the newest format level that this member can read. If the
+// request carries a higher level than the data directory has, serve first records that level there.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

@@ -43,8 +43,8 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)
 	if err != nil {
-		// A member that runs an older release rejects methodAppliedIndexes with a RemoteError. Assume that such a
-		// member can take over.
+		// A member that runs an older release rejects the peer RPC methodAppliedIndexes with a RemoteError. Assume that
+		// such a member can take over.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

@@ -56,7 +56,8 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision checks that compacting and scrubbing do not change the hash at the compacted revision.
+// TestHashAtTheCompactedRevision checks that compacting, and deleting the compacted versions, do not change the hash at
+// the compacted revision.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()

@@ -79,7 +79,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 			return hash, compacted, err
 		}
 		// The store was compacted at rev during this attempt, but the caller wants the checksum from before that
-		// compaction. Retry: the next attempt uses the checksum data that the scrubber saves when it deletes the
+		// compaction. Retry: the next attempt uses the checksum data that the [scrubber] saves when it deletes the
 		// compacted versions.
 	}
 }

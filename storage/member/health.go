@@ -79,7 +79,7 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	case leader == 0:
 		return errors.New("no leader is known")
 	case lag > maxLag:
-		return fmt.Errorf("%d entries behind: the applied index is %d, but the commit index is %d", lag, applied, committed)
+		return fmt.Errorf("this replica is %d entries behind: the applied index is %d, but the commit index is %d", lag, applied, committed)
 	case lag > 0 && stalled >= hl.stallTimeout():
 		return fmt.Errorf("nothing was applied for %v: the applied index is %d, but the commit index is %d", stalled, applied, committed)
 	}

@@ -197,7 +197,7 @@ type extent struct {
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
-	// droppedSlots counts the time slots (ten minutes of versions each) that the history store has dropped.
+	// droppedSlots counts the ten-minute periods of versions that the history store has dropped.
 	droppedSlots int64
 }
 
@@ -218,7 +218,7 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 // the history store. The history store, a, may be nil.
 //
 // It also returns the time of that revision, or zero if the time is unknown. afterGap reports whether the history store
-// also holds older versions, from before a gap.
+// also holds older versions, from before a range of revisions that it lacks.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -264,7 +264,7 @@ func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []st
 	return a.NotKept(span)
 }
 
-// setSince finds the point from which the history of span is complete, and stores it in h.Since and h.SinceTime.
+// setSince finds the revision from which the history of span is complete, and stores it in h.Since and h.SinceTime.
 func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	a := kh.usableFor(span)
 	h.Partly = a != kh.usable()

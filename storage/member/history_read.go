@@ -297,7 +297,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 }
 
 // hideStale removes from w the versions that appear to be current at w.head.From, but whose keys were deleted during a
-// gap in the history. The history has no record of such deletions.
+// gap: a range of revisions that the history lacks. The history has no record of such deletions.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {

@@ -30,7 +30,7 @@ type metrics struct {
 	// pendingWrites and failedWrites count the writes that start on this member, including those that it forwards to
 	// the sequencer.
 	pendingWrites, failedWrites atomic.Int64
-	// compacted is the Unix time at which the scrubber last finished deleting compacted versions.
+	// compacted is the Unix time at which this member last finished deleting compacted versions.
 	compacted atomic.Int64
 
 	logStalls, stateStalls engine.Stalls

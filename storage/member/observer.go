@@ -45,7 +45,8 @@ func (o observer) Restoring(floor int64) {
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
 	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
-	// Scrub again, because the snapshot may have brought back compacted versions that this member had already deleted.
+	// Delete compacted versions again, because the snapshot may have brought back some that this member had already
+	// deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
 	o.loadMembers()

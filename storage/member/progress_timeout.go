@@ -87,8 +87,8 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorkCounter answers methodWorkCounter. It returns a counter that grows while this member works on large
-// requests.
+// serveWorkCounter answers the peer RPC methodWorkCounter. It returns a counter that grows while this member works on
+// large requests.
 func (be *backend) serveWorkCounter() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

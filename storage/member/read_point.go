@@ -78,8 +78,8 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// askMinCoreIndex makes the sequencer include MinCoreIndex in its reply to methodPoint. Older releases send neither
-// askMinCoreIndex nor MinCoreIndex.
+// askMinCoreIndex makes the sequencer include MinCoreIndex in its reply to the peer RPC methodPoint. Older releases
+// send neither askMinCoreIndex nor MinCoreIndex.
 //
 // methodPoint asks for the [revline.Point] of a linearizable read. Its encoding is part of the protocol between
 // members. All fields are uvarints:

@@ -16,7 +16,7 @@ import (
 )
 
 // lagging is a partial member with a revision line, compactions and two groups. The test controls the entries that the
-// groups apply, and the promises of the sequencer.
+// groups apply, and each [revline.Promise] of the sequencer.
 type lagging struct {
 	*Member
 	core    *mvcc.Store
@@ -81,7 +81,7 @@ func (l *lagging) decide(revisions ...int64) {
 	}
 }
 
-// promise delivers a promise that the applied entries contain every change up to the given revision.
+// promise delivers a [revline.Promise] that the applied entries contain every change up to the given revision.
 func (l *lagging) promise(closed int64) {
 	l.backend.line.AddPromise(revline.Promise{
 		Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index},

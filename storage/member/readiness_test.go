@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// A former sequencer may deliver an old promise to a restarted member. That promise must not make the member believe
-// that it has caught up.
+// A former sequencer may deliver an old [revline.Promise] to a restarted member. That promise must not make the member
+// believe that it has caught up.
 func TestOldPromiseIsIgnored(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	restarted, others := c.nodes[0], c.nodes[1:]

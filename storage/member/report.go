@@ -17,7 +17,7 @@ func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
 	}
 	reply, err := m.network.peers.Call(ctx, id, methodReport, nil)
 	if remote := new(peer.RemoteError); errors.As(err, &remote) {
-		return nil, ErrNoReports // serveReport never fails, so the error means that the peer does not know methodReport.
+		return nil, ErrNoReports // serveReport never fails, so the error means that the peer does not know this RPC.
 	}
 	return reply, err
 }

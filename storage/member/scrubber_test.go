@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// TestScrubAfterRestore checks that if a received snapshot brings back compacted versions, the member deletes
-// them again. It tests both the background scrub and the scrub that CompactWait waits for.
+// TestScrubAfterRestore checks that if a received snapshot brings back compacted versions, the member deletes them
+// again. It tests both the background deletion and the deletion that CompactWait waits for.
 func TestScrubAfterRestore(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -51,7 +51,8 @@ func (f onMessage) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// CompactWait returns once its own compaction is scrubbed, although newer compactions keep the scrubber busy.
+// CompactWait returns once the versions that its own compaction frees are deleted, although newer compactions keep the
+// scrubber busy.
 func TestCompactWaitAmongCompactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -44,7 +44,7 @@ func TestGroupAndClosedProblems(t *testing.T) {
 	require.NoError(t, h.groupProblem(1, 10, 9, long-1))
 	require.NoError(t, h.groupProblem(1, 5000, 0, 0))
 	require.EqualError(t, h.groupProblem(0, 10, 10, 0), "no leader is known")
-	require.EqualError(t, h.groupProblem(1, 5001, 0, 0), "5001 entries behind: the applied index is 0, but the commit index is 5001")
+	require.EqualError(t, h.groupProblem(1, 5001, 0, 0), "this replica is 5001 entries behind: the applied index is 0, but the commit index is 5001")
 	require.EqualError(t, h.groupProblem(1, 10, 9, long), "nothing was applied for 3s: the applied index is 9, but the commit index is 10")
 	require.NoError(t, h.proposalProblem(0, long))
 	require.NoError(t, h.proposalProblem(2, long-1))

@@ -123,8 +123,8 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// fetch fetches the token keys of another member. If that member runs Pebbledash's first release, it does not
-// implement methodTokenKeys and has no keys.
+// fetch fetches the token keys of another member. If that member runs Pebbledash's first release, it does not implement
+// the peer RPC methodTokenKeys and has no keys.
 func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

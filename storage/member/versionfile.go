@@ -89,7 +89,7 @@ var errNewerFormat = errors.New("written by a newer Pebbledash")
 // decodeVersion parses the VERSION file. It refuses formats above maxFormat.
 func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error) {
 	if len(content) > maxVersionBytes {
-		return nil, fmt.Errorf("it has more than %d bytes", maxVersionBytes)
+		return nil, fmt.Errorf("the file has more than %d bytes", maxVersionBytes)
 	}
 	var head struct {
 		Format    group.Formats `json:"format"`
