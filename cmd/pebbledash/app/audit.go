@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// audit connects kube-apiserver's audit webhook to the history.
+// audit connects kube-apiserver's audit webhook to the history of keys, so that the history shows who made each change.
 type audit struct {
 	// log and authors are nil if the member has no audit log. In that case webhook refuses every request.
 	log     *auditlog.Log

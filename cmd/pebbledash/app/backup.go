@@ -34,7 +34,7 @@ S3 credentials come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, a web iden
 	return cmd
 }
 
-// repositoryFlags are the flags that locate a repository and give access to it.
+// repositoryFlags are the flags that locate a backup repository and give access to it.
 type repositoryFlags struct {
 	environ                           []string
 	location, keyFile                 string
@@ -127,14 +127,14 @@ func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, b
 	return open(ctx, cfg)
 }
 
-// A command that reads the repository waits up to readLockWait for a running prune to finish. It retries the lock
-// every readLockPause.
+// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish. It retries the
+// lock every readLockPause.
 const (
 	readLockWait  = time.Minute
 	readLockPause = 100 * time.Millisecond
 )
 
-// read calls fn with the repository and its catalog.
+// read calls fn with the repository and its [backup.Catalog].
 func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
 	r, err := f.open(ctx, backup.Open)
 	if err != nil {
@@ -222,8 +222,8 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 		}
 		if len(ids) == 0 {
 			// Do not prune a repository that lists no backups: Prune would delete all of its files. They may still be
-			// needed, for example if the manifests are on an unmounted volume, or if the repository is an unfinished
-			// copy.
+			// needed, for example if the backups' manifest files are on an unmounted volume, or if the repository is an
+			// unfinished copy.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

@@ -31,9 +31,10 @@ type backupReport struct {
 	Alarms     []string  `json:"alarms"`
 	Kind       string    `json:"kind"`
 	Line       string    `json:"line"`
-	// Damage is the error of a damaged manifest. If it is set, all fields except ID are empty.
+	// Damage is the error from reading the backup's damaged manifest file. If it is set, all fields except ID are
+	// empty.
 	Damage string `json:"damage,omitempty"`
-	// needsUpgrade is set if the manifest is intact, but has a newer format.
+	// needsUpgrade is set if the backup's manifest file is intact, but has a newer format.
 	needsUpgrade bool
 }
 
@@ -45,8 +46,8 @@ func reportOf(m *backup.Manifest) backupReport {
 	}
 }
 
-// spanReport describes a period that the repository covers, or a gap between such periods. Programs parse its JSON,
-// so fields may only be added.
+// spanReport describes a period that can be restored from the repository, or a gap between such periods. Programs parse
+// its JSON, so fields may only be added.
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
@@ -55,7 +56,7 @@ type spanReport struct {
 	// From is the start of the period or gap. This point can always be restored.
 	From backup.Point `json:"from"`
 	// To is the end of the period or gap. This point can be restored, except at the end of a gap that no covered period
-	// follows in the same [backup.Line].
+	// follows in the same unbroken sequence of revisions ([backup.Line]).
 	To backup.Point `json:"to"`
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// startCheckup starts the checkup monitor, which runs until the member stops.
+// startCheckup starts the [checkup.Monitor], which detects problems in the cluster. It runs until the member stops.
 // REQUIRES: the member is open.
 func (s *memberServer) startCheckup(version string) {
 	env := s.env
@@ -26,8 +26,8 @@ func (s *memberServer) startCheckup(version string) {
 	s.background.Go(func() { m.Run(s.lifetime) })
 }
 
-// checkupReport returns this member's checkup report, encoded for another member. It returns nil if the monitor has not
-// started yet.
+// checkupReport returns this member's health report ([checkup.Report]), encoded for another member. It returns nil if
+// the monitor has not started yet.
 func (s *memberServer) checkupReport(ctx context.Context) []byte {
 	if m := s.checkup.Load(); m != nil {
 		return m.ReportJSON(ctx)

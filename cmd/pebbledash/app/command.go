@@ -197,7 +197,7 @@ func commandList(cmd *cobra.Command) string {
 	return list
 }
 
-// addSections adds the flags of o to flags, and returns them grouped by section.
+// addSections adds the flags of o to flags, and returns them grouped by their section in --help.
 func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets {
 	sections := o.Flags()
 	for _, name := range sections.Order {

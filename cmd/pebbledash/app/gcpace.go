@@ -12,23 +12,27 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom allowed. It accounts for much of the process's memory if the store is small.
+	// minHeadroom is the least that the heap may grow between two garbage collections. It accounts for much of the
+	// process's memory if the store is small.
 	minHeadroom = 24 << 20
 	// The heap's headroom between two garbage collections is at least 1/minShare of the live heap.
 	minShare = 8
-	// The headroom is at most the size of the live heap plus extraHeadroom.
+	// The heap's growth between two garbage collections is at most the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the garbage collector must stay below calmRate and calmMarking before the headroom shrinks.
+	// calmTime is how long the garbage collector must stay below calmRate and calmMarking before the [pacer] lowers the
+	// heap growth that it allows between collections.
 	calmTime = 5 * time.Second
-	// busyRate and calmRate are thresholds, in collections per second. The headroom grows if the GC runs more often
-	// than busyRate. It can shrink only if the GC runs less often than calmRate.
+	// busyRate and calmRate are thresholds, in collections per second. The [pacer] allows more heap growth between
+	// collections if the GC runs more often than busyRate. It can allow less only if the GC runs less often than
+	// calmRate.
 	busyRate, calmRate = 4.0, 1.0
 	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
-	// headroom grows if the work exceeds busyMarking. It can shrink only if the work is below calmMarking.
+	// [pacer] allows more heap growth between collections if the work exceeds busyMarking. It can allow less only if
+	// the work is below calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
@@ -41,9 +45,9 @@ const (
 //   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
-	// elapsed is the time since the heap's headroom was last set.
+	// elapsed is the time since the pacer last set the allowed heap growth.
 	elapsed time.Duration
-	// collections counts the collections since the headroom was last set.
+	// collections counts the garbage collections since the pacer last set the allowed heap growth.
 	collections uint64
 }
 
@@ -52,8 +56,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// Grow the headroom only after at least two collections. A single collection may fall into a short interval by
-	// chance, and would suggest a high rate.
+	// Raise the allowed heap growth only after at least two collections. A single collection may fall into a short
+	// interval by chance, and would suggest a high rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -65,8 +69,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Return the headroom as a percentage of the live heap. Treat the heap as at least minLiveBytes: a tiny heap would
-	// get a huge percentage, which would allow far too much headroom once the heap has grown.
+	// Return the allowed heap growth as a percentage of the live heap. Treat the heap as at least minLiveBytes: a tiny
+	// heap would get a huge percentage, which would allow far too much garbage once the heap has grown.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -230,8 +230,8 @@ func unreadableError(unreadable []string) error {
 	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// objectsAtMoment returns the objects as they were at the requested moment, sorted for kubectl apply.
-// It also returns a message for each unreadable object.
+// objectsAtMoment returns the objects as they were at the requested time or revision, sorted for kubectl apply. It also
+// returns a message for each unreadable object.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string
@@ -281,13 +281,13 @@ func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selec
 	return all, unreadable, nil
 }
 
-// shouldPrint reports whether "history manifests" should print obj, which is one of the target's objects.
+// shouldPrint reports whether "history manifests" should print obj, which is one of the objects in t's key range.
 func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 	_, omit := undo.Caution(obj)
 	return t.specificity() == undo.ByName || !objects.IsAutoCreated(obj) && !objects.HasCompleted(obj) && (!omit || t.specificity() == undo.ByResource)
 }
 
-// noMatchError returns the error to show when the targets matched no objects.
+// noMatchError returns the error to show when the command's arguments matched no objects.
 func (hr *historyReader) noMatchError(targets []target) error {
 	var names []string
 	for i := range targets {

@@ -14,8 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history may have a version of t. The answer is true if a version is found, and also if
-// the user lacks the permission to check. If the answer is false, hint may hold a note to append to an error message.
+// mayExist reports whether the history may have a version of a key in t's range. The answer is true if a version is
+// found, and also if the user lacks the permission to check. If the answer is false, hint may hold a note to append to
+// an error message.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -63,7 +64,7 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects writes a note for each named object that is missing from the history. If every target names a missing
+// checkObjects writes a note for each named object that is missing from the history. If every [target] names a missing
 // object, it returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string

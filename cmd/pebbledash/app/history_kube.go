@@ -87,8 +87,8 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls fn for each version in the target. It reads the versions in pages, and calls onHead with the history's
-// current bounds before each page. The bounds can move, because the history drops its oldest versions.
+// versions calls fn for each version in the target's key range. It reads the versions in pages, and calls onHead with
+// the history's current bounds before each page. The bounds can move, because the history drops its oldest versions.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.explicit {
 		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
@@ -157,7 +157,7 @@ func millisOf(t *metav1.MicroTime) int64 {
 	return t.UnixMilli()
 }
 
-// momentText formats a moment for the API. It returns "" for nil.
+// momentText formats a time or a revision for the API. It returns "" for nil.
 func momentText(m *historypb.Moment) string {
 	if m == nil {
 		return ""

@@ -37,7 +37,8 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// If several targets select the same object, the first target wins. Put the most specific targets first.
+	// If several of the command's arguments select the same object, the first one wins. Put the most specific ones
+	// first.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
 
 	plan, err := u.planOnce(prefix)
@@ -88,8 +89,8 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection returns an error if the selection matched no object at the requested moment. Without this error, a
-// mistyped selection would look as if the selected objects had not changed.
+// checkSelection returns an error if the selection matched no object at the requested time or revision. Without this
+// error, a mistyped selection would look as if the selected objects had not changed.
 func (u *undoRun) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false

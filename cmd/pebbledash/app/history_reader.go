@@ -89,8 +89,8 @@ func prefixTarget(path string) target {
 	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
 }
 
-// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the
-// target is a namespace, or all namespaces.
+// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the command
+// reads a namespace, or all namespaces.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -167,7 +167,7 @@ func keyOf(prefix route.Prefix, object string) string {
 	return key
 }
 
-// objectKeyTarget returns a target for a single key, and fills in the resource, namespace and name from the key.
+// objectKeyTarget returns a [target] for a single key, and fills in the resource, namespace and name from the key.
 func objectKeyTarget(prefix route.Prefix, key string) target {
 	t := keyTarget(key)
 	path := prefix.ResourcePath([]byte(key))
@@ -202,8 +202,8 @@ func namesOf(args []string) ([]string, error) {
 	return names, nil
 }
 
-// objects returns one target for each combination of a resource and a name. An empty name selects all objects
-// of the resource.
+// objects returns one [target] for each combination of a resource and a name. An empty name selects all objects of the
+// resource.
 func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
@@ -253,7 +253,7 @@ func (t *target) String() string {
 	return printable([]byte(text))
 }
 
-// selection parses a command's targets and its label selector.
+// selection parses a command's arguments into key ranges, and also parses its label selector.
 func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
 	targets, err := f.targets(args)
 	if err != nil {
@@ -312,8 +312,8 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and then resolves and checks the names in the targets. The arguments from and to bound the
-// time range, in the syntax of historyclient.ParseMoment.
+// open connects to a member, and then resolves and checks the names that select the objects to read. The arguments from
+// and to bound the time range, in the syntax of historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -417,7 +417,7 @@ func isForbidden(err error) bool {
 }
 
 // definitions returns the custom resources with the given name. It searches all versions of the
-// CustomResourceDefinitions, from the moment hr.from to the present.
+// CustomResourceDefinitions, from the time or revision hr.from to the present.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -456,7 +456,7 @@ func (hr *historyReader) close() {
 	}
 }
 
-// versions calls fn for each version of each key in a target, in key order.
+// versions calls fn for each version of each key in t's range, in key order.
 func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) error {
 	found, err := hr.versionsOf(t, fn)
 	if err == nil && !found && t.fallback != nil {

@@ -68,8 +68,8 @@ func newDataDirCommand(
 	return cmd
 }
 
-// noteUnapplied prints a note if the log may hold entries that have not been applied to the state. It also prints one
-// if the state has only part of a multi-group change.
+// noteUnapplied prints a note if the raft log may hold entries that have not been applied to the state database. It
+// also prints one if the state has only part of a multi-group change.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	incomplete, stateErr := dir.Incomplete()
 	if len(incomplete) > 0 {
@@ -81,7 +81,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	}
 	groups, err := dir.Groups()
 	if err = cmp.Or(err, stateErr); err != nil {
-		// Show the state even if the log is damaged.
+		// Show the applied state even if the raft log is damaged.
 		_, err = fmt.Fprintf(w, "note: the newest writes may be missing (%v); run \"pebbledash verify\"\n", err)
 		return err
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxDamage is the maximum number of faults that are printed for one group.
+// maxDamage is the maximum number of damage reports that are printed for one group.
 const maxDamage = 20
 
 func newVerify() *cobra.Command {

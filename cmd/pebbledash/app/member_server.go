@@ -35,7 +35,7 @@ import (
 // each call.
 const streamWorkers = 256
 
-// memberServer ties together a member, its gateway, and the watch hub between them.
+// memberServer ties together a member, its gateway, and the watch cache between them.
 type memberServer struct {
 	env     *Env
 	hub     *watchcache.Hub
@@ -439,7 +439,7 @@ func corruptionError(c member.Comparison, self uint64) error {
 // Stop implements server.
 func (s *memberServer) Stop(ctx context.Context) error {
 	s.end()
-	// Close the hub while the gateway waits for its calls to finish. Closing the hub ends the watch streams.
+	// Close the watch cache (s.hub) while the gateway waits for its calls to finish. Closing it ends the watch streams.
 	var wg sync.WaitGroup
 	wg.Go(func() { s.gateway.Stop(ctx) })
 	wg.Go(s.hub.Close)

@@ -11,7 +11,8 @@ import (
 // serves is never idle, because kube-apiserver counts its objects about once a minute.
 const sweepInterval = 30 * time.Minute
 
-// sweep calls the sweepers every sweepInterval until ctx is done.
+// sweep calls the given functions every sweepInterval until ctx is done. They free the in-memory state of idle
+// Kubernetes resources.
 func sweep(ctx context.Context, c clock.Clock, sweepers ...func()) {
 	timer := c.NewTimer(sweepInterval)
 	defer timer.Stop()

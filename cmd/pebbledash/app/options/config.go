@@ -55,8 +55,8 @@ type CompletedConfig struct {
 	// ResourceGroups and EtcdPrefix hold the values of --resource-groups and --etcd-prefix.
 	ResourceGroups string
 	EtcdPrefix     string
-	// Routes is parsed from ResourceGroups and EtcdPrefix. It applies only to a new cluster: an existing member reads
-	// the routes from its data directory.
+	// Routes assigns keys to raft groups. It is parsed from ResourceGroups and EtcdPrefix. It applies only to a new
+	// cluster: an existing member reads the routes from its data directory.
 	Routes *route.Table
 	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.
 	GroupListenClientURLs []GroupURL

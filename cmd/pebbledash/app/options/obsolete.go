@@ -22,7 +22,7 @@ type obsoleteFlag struct {
 	gate string
 	// reason explains why the flag has no replacement. Messages append it after a colon.
 	reason string
-	// needsValue is set if the flag requires a value. This field is used only for flags without a successor.
+	// needsValue is set if the flag requires a value. This field is used only for flags that no other flag replaces.
 	needsValue bool
 	// allowedValues lists the accepted values, starting with etcd's default. If it is nil, any value is accepted.
 	allowedValues []string
@@ -135,8 +135,9 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each obsolete flag to its successor. If both flags were given, the obsolete flag wins.
-// etcd 3.6 refuses that combination. Pebbledash accepts it, to stay compatible with its own earlier release c6eac26.
+// Complete copies the value of each obsolete flag to the flag that replaces it. If both flags were given, the obsolete
+// flag wins. etcd 3.6 refuses that combination. Pebbledash accepts it, to stay compatible with its own earlier release
+// c6eac26.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

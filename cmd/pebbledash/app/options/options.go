@@ -10,7 +10,7 @@ import (
 	cliflag "k8s.io/component-base/cli/flag"
 )
 
-// Options holds the values of all flags, by section.
+// Options holds the values of all flags, grouped by topic.
 type Options struct {
 	Member     *MemberOptions
 	Cluster    *ClusterOptions

@@ -23,7 +23,7 @@ const (
 	riskEmptyClaims      = "it will create new volume claims, without the old data"
 )
 
-// claimUsers indexes the steps whose objects use or create PersistentVolumeClaims.
+// claimUsers indexes the plan's steps whose objects use or create PersistentVolumeClaims.
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
@@ -119,8 +119,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 }
 
 // guardUnselectedClaims looks up the PersistentVolumeClaims of the workloads that the plan updates. It calls
-// guardDeletingClaim for each claim that is being deleted, unless the plan already has an Urgent step for it. The plan
-// can lack a step for a claim if the user has selected a workload but not its claims.
+// guardDeletingClaim for each claim that is being deleted, unless the plan already has a step for it with [Step.Urgent]
+// set. The plan can lack a step for a claim if the user has selected a workload but not its claims.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {

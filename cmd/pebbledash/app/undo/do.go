@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-var errChanged = errors.New("it has changed since the plan was made; try again")
+var errChanged = errors.New("the object has changed since the plan was made; try again")
 
 // Do carries out the plan's writes, one resource at a time, and calls report with each outcome. If a step fails, only
 // the steps that depend on it are skipped.
@@ -39,11 +39,12 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do executes a step. If the control plane is not ready for the write, do retries until retryCtx is done.
+// do creates or updates the object of one plan step. If the control plane is not ready for the write, do retries until
+// retryCtx is done.
 func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
-			return fmt.Errorf("it depends on %s, which could not be restored", need)
+			return fmt.Errorf("the object depends on %s, which could not be restored", need)
 		}
 	}
 	write := p.update

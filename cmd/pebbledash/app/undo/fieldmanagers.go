@@ -34,7 +34,7 @@ type owner struct {
 	subfields *fieldpath.Set
 }
 
-// owners are the owners of one field, or of an object.
+// owners are the field managers of one field, or of an object.
 type owners []owner
 
 // ownersOf returns the owners listed in an object's managedFields. A field manager counts as a person if it is a tool
@@ -76,7 +76,7 @@ func (o owner) hasToolAnnotation() bool {
 	})
 }
 
-// at returns the owners of a direct subfield or list item.
+// at returns the field managers that own a direct subfield or list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.subfields == nil {
@@ -90,7 +90,7 @@ func (all owners) at(element fieldpath.PathElement) (found owners) {
 	return found
 }
 
-// field returns the owners of a nested field.
+// field returns the field managers that own a nested field.
 func (all owners) field(names ...string) owners {
 	for _, name := range names {
 		all = all.at(fieldpath.FieldNameElement(name))
@@ -128,8 +128,8 @@ func (all owners) names(wantTools bool) string {
 //   - A person manages part of metadata or status, and no other field has a manager.
 //   - The object has no managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Leave out the owners of metadata and status. Otherwise a controller's object would count as written by a person
-	// as soon as someone added a label to it.
+	// Leave out the field managers of metadata and status. Otherwise a controller's object would count as written by a
+	// person as soon as someone added a label to it.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {

@@ -55,7 +55,7 @@ func isA[T any](f field) bool {
 	return ok || !f.exists
 }
 
-// anyElement returns an arbitrary subfield or list item that has an owner. It looks only one level down.
+// anyElement returns an arbitrary subfield or list item that has a field manager. It looks only one level down.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	take := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {

@@ -21,25 +21,27 @@ import (
 type Change struct {
 	// Ref names the object. Ref.Resource.Group may be empty even if the object's resource has an API group.
 	Ref
-	// Existed is set if the object existed at the target moment.
+	// Existed is set if the object existed at the time that the undo returns to.
 	Existed bool
-	// Was holds the value that was stored at the target moment. It is nil if the history lacks that value.
+	// Was holds the value that was stored at the time that the undo returns to. It is nil if the history lacks that
+	// value.
 	Was []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's values from the undo's target moment up to, but not including, Change.Last. They are
-	// sorted oldest first. Between is set only for PersistentVolumes.
+	// Between holds the object's values from the time that the undo returns to, up to, but not including, Change.Last.
+	// They are sorted oldest first. Between is set only for PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls the given function for each PersistentVolume that has changed since the target moment.
+	// Volumes calls the given function for each PersistentVolume that has changed since the time that the undo returns
+	// to.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by the labels that they had at the target moment. For an object that did not exist
-	// then, it uses the newest labels.
+	// Selector filters the objects by the labels that they had at the time that the undo returns to. For an object that
+	// did not exist then, it uses the newest labels.
 	Selector labels.Selector
 	// Managers lists additional field managers to treat as people's tools, like kubectl, rather than as controllers.
 	// Each entry is a name pattern.
@@ -60,11 +62,12 @@ type Plan struct {
 	// The map holds only objects that the undo leaves to their controllers ([Follow]). Pods and run-once objects such
 	// as Jobs are left out, because their claims are not meant to outlive them.
 	ownersByUID map[types.UID][]metav1.OwnerReference
-	// releases holds the Helm releases that got a new revision after the target moment.
+	// releases holds the Helm releases that got a new revision after the time that the undo returns to.
 	releases map[string]bool
 	// deleting lists the namespaces and CustomResourceDefinitions whose deletion is under way.
 	deleting []Ref
-	// autoscaled has an entry for each target of an autoscaler. The value is true if the autoscaler has scaled it to 0.
+	// autoscaled has an entry for each workload that an autoscaler controls. The value is true if the autoscaler has
+	// scaled it to 0.
 	autoscaled map[scaleTarget]bool
 }
 
@@ -120,7 +123,7 @@ func (p *Plan) insert(s *Step) {
 	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
 }
 
-// chooseActionForNew chooses the action for an object that did not exist at the target moment.
+// chooseActionForNew chooses the action for an object that did not exist at the time that the undo returns to.
 func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	s.Action = same
 	if s.specificity == ByName {
@@ -140,7 +143,7 @@ func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	}
 }
 
-// chooseAction chooses the action for an object that existed at the target moment.
+// chooseAction chooses the action for an object that existed at the time that the undo returns to.
 func (p *Plan) chooseAction(s *Step, c *Change) {
 	if c.Was == nil {
 		s.skip(Refuse, "the history has no version of this object at the requested time; see --history-retention")
@@ -272,7 +275,7 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	return kept
 }
 
-// prepareUpdate compares the object's version at the target moment with its newest version, and sets the step's
+// prepareUpdate compares the object's newest version with the version that the undo returns to, and sets the step's
 // manifests.
 func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.setDesiredManifest(s)

@@ -16,7 +16,7 @@ import (
 	"k8s.io/client-go/util/retry"
 )
 
-var errLeaving = errors.New("it is being deleted; try again when it is gone")
+var errLeaving = errors.New("the object is being deleted; try again when it is gone")
 
 // Resolve completes the plan by querying kube-apiserver. It changes nothing in the cluster.
 func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {
@@ -60,8 +60,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps and sorts the plan. It also skips the steps that are marked onDemand but that no other
-// step needs. For example, it does not create a namespace that would stay empty.
+// finish marks the risky steps and sorts the plan. It also skips each step that exists only for the sake of other steps
+// (onDemand), if none of them needs it. For example, it does not create a namespace that would stay empty.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.addRisk(riskOf(s.Before, s.After))

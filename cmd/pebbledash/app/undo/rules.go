@@ -93,7 +93,7 @@ var (
 // that must run only once (see runsOnce).
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the rule that an object falls under, or nil. current is nil if the object was deleted.
+// ruleFor returns the [rule] that keeps an object out of a plan, or nil. current is nil if the object was deleted.
 func ruleFor(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
 	controller := metav1.GetControllerOf(old)

@@ -18,7 +18,7 @@ import (
 // These errors describe what may have happened to the disk of a deleted volume.
 var (
 	errDiskErased  = errors.New("its disk has probably been erased")
-	errDiskUnknown = errors.New("its disk may be gone")
+	errDiskUnknown = errors.New("the backing disk may be gone")
 )
 
 // pastVolume is the history of a PersistentVolume since the moment that the undo returns to.
@@ -32,7 +32,7 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the moment that the undo returns to.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a volume that started to use it after the undo's target moment.
+	// newUserOfDisk maps a disk to the name of a volume that started to use it after the time that the undo returns to.
 	newUserOfDisk map[string]string
 }
 
@@ -52,7 +52,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 			}
 		}
 		if c.Existed && c.Was == nil {
-			v.err = errors.New("the volume's state at the target time is missing from the history")
+			v.err = errors.New("the volume's state at the requested time is missing from the history")
 		}
 		all.byName[c.Name] = v
 	})
@@ -69,31 +69,31 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	ref := Ref{Resource: volumes, Name: name}
 	live, err := p.get(ctx, ref)
 	if err != nil {
-		return fmt.Errorf("cannot check its volume: %w", err)
+		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
 	// Now that the volume has been read, check that the claim is still missing. If another client has just restored the
 	// claim, the volume may be bound to it again, and reserving the volume would break that binding.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
-		return fmt.Errorf("cannot check whether another client has restored it: %w", err)
+		return fmt.Errorf("cannot check whether another client has restored the claim: %w", err)
 	}
 	if restored != nil {
 		return errChanged
 	}
 	past, err := readPast()
 	if err != nil {
-		return fmt.Errorf("cannot read the history of its volume %s: %w", name, err)
+		return fmt.Errorf("cannot read the history of the claim's volume %s: %w", name, err)
 	}
 	volume := cmp.Or(p.byRef[ref], &Step{Ref: ref, Action: same})
 	last, err := past.check(claim.Ref, name, live, volume.specificity == ByName)
 	if err != nil {
-		return fmt.Errorf("its volume %s %w", name, err)
+		return fmt.Errorf("cannot reuse volume %s: %w", name, err)
 	}
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, not its version at the target moment. An older version may have a different
-	// reclaim policy, and restoring that policy could erase the disk.
+	// Use the volume's newest version, not its version at the time that the undo returns to. An older version may have
+	// a different reclaim policy, and restoring that policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -109,9 +109,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check verifies that a volume still holds the claim's data, and returns the volume's newest version.
-// liveVolume is nil if the volume was deleted. The error messages have no subject, because the caller prefixes
-// them with "its volume NAME".
+// check verifies that a volume still holds the claim's data, and returns the volume's newest version. liveVolume is nil
+// if the volume was deleted.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -120,37 +119,38 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	}
 	switch {
 	case v.err != nil:
-		return nil, fmt.Errorf("cannot be read: %w", v.err)
+		return nil, fmt.Errorf("the volume cannot be read: %w", v.err)
 	case len(versions) == 0:
-		return nil, fmt.Errorf("does not exist, and %w", errDiskUnknown)
+		return nil, fmt.Errorf("the volume does not exist, and %w", errDiskUnknown)
 	}
 	last := versions[len(versions)-1]
 	for _, version := range versions {
 		if other := claimOf(version); other != claim && other != (Ref{}) {
-			return nil, fmt.Errorf("has since been bound to another claim, %s", other)
+			return nil, fmt.Errorf("the volume has since been bound to another claim, %s", other)
 		}
 		if diskOf(version) != diskOf(last) {
-			return nil, errors.New("now refers to another disk")
+			return nil, errors.New("the volume now refers to another disk")
 		}
 	}
 	if other := past.newUserOfDisk[diskOf(last)]; other != "" && other != name {
-		return nil, fmt.Errorf("has the same disk as the newer volume %s", other)
+		return nil, fmt.Errorf("the volume has the same disk as the newer volume %s", other)
 	}
 	policy := text(last, "spec", "persistentVolumeReclaimPolicy")
 	isReserved := claimOf(last) == claim && text(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
 	switch {
 	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
-		return nil, errors.New("was never bound to this claim")
+		return nil, errors.New("the volume was never bound to this claim")
 	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
-		return nil, errors.New("is being deleted; try again when it is gone")
+		return nil, errors.New("the volume is being deleted; try again when it is gone")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
-		return nil, fmt.Errorf("is being reclaimed (reclaim policy %s); if its data still exists, set the policy to Retain", policy)
+		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); if its data still exists, "+
+			"set the policy to Retain", policy)
 	case liveVolume != nil || named:
 		// If the user selected the volume by name, assume that its backing disk still exists.
 	case !isRetained(last):
-		return nil, fmt.Errorf("was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
+		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
-		return nil, fmt.Errorf("was deleted, and %w", errDiskUnknown)
+		return nil, fmt.Errorf("the volume was deleted, and %w", errDiskUnknown)
 	}
 	return last, nil
 }
