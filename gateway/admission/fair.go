@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// numQueues is the number of queues at a gate, as in kube-apiserver's busier priority levels.
+	// numQueues is the number of queues at each concurrency limit ([gate]), as in kube-apiserver's busier priority
+	// levels.
 	numQueues = 64
 	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
 	// with a chance of one in several billion.

@@ -85,7 +85,7 @@ type Limiter struct {
 	prefix     route.Prefix
 	healthKey  string
 	leaseRoots []string
-	// gates holds the gate of each class, or nil for a class without a limit.
+	// gates holds the concurrency limit of each request [Class], or nil for a class without a limit.
 	gates    [numClasses]*gate
 	maxWidth int
 

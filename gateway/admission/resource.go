@@ -31,7 +31,7 @@ type resource struct {
 	requestsAtSweep int64
 }
 
-// counts holds the request counters of one resource and class.
+// counts holds the request counters of one resource and one request [Class].
 type counts struct {
 	executing, seats, waiting atomic.Int64
 	dispatched                atomic.Int64
@@ -52,7 +52,7 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	return l.addResource(string(name), 0)
 }
 
-// addResource adds a resource. If limit is positive, the resource gets its own gate.
+// addResource adds a resource. If limit is positive, the resource gets its own concurrency limit ([gate]).
 func (l *Limiter) addResource(name string, limit int) *resource {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -22,7 +22,7 @@ type Ticket struct {
 	done  chan struct{}
 	timer clock.Timer
 
-	// mu guards the fields below until the request has finished waiting. It must be taken before a gate's lock.
+	// mu guards the fields below until the request has finished waiting. It must be taken before gate.mu.
 	mu           sync.Mutex
 	visit        Visit
 	err          error
@@ -92,8 +92,8 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	h.Notify()
 }
 
-// Outcome returns the visit of an admitted request, or the error for the client. The caller must call Leave on the
-// visit.
+// Outcome returns the [Visit] that holds an admitted request's seats, or the error for the client. The caller must call
+// [Visit.Leave].
 //
 // REQUIRES: the ticket has been passed to Enqueue's callback.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
@@ -150,7 +150,8 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	}
 }
 
-// onSeated is called when a gate has given the request its seats. It advances the request to the next gate.
+// onSeated is called when the request has received its seats at one concurrency limit ([gate]). It advances the request
+// to the next limit.
 func (t *Ticket) onSeated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

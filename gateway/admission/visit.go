@@ -11,7 +11,8 @@ type Visit struct {
 	limiter  *Limiter
 	resource *resource
 	list     *estimate
-	// gates lists the gates that the request must pass, in order. The request holds seats at gates[:entered].
+	// gates lists the concurrency limits that the request must pass, in order. The request holds seats at
+	// gates[:entered].
 	gates   [2]*gate
 	seats   [2]int64
 	turns   [2]queueCharge
@@ -65,8 +66,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes seats at the request's remaining gates, in order and without waiting. It reports whether the request
-// has now passed all of them, and so is admitted.
+// tryGates takes seats at the request's remaining concurrency limits (see [gate]), in order and without waiting. It
+// reports whether the request has now passed all of them, and so is admitted.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -107,8 +108,8 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits until a wide list (see [Visit.IsWideList]) may use a processor. On success, the caller must
-// call ReleaseProcessor before sending data to the client. Wide lists share half of the processors, which leaves the
+// AcquireProcessor waits until a wide list (see [Visit.IsWideList]) may use a CPU. On success, the caller must
+// call ReleaseProcessor before sending data to the client. Wide lists share half of the CPUs, which leaves the
 // other half for urgent requests.
 //
 // REQUIRES: v.IsWideList().

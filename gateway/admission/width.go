@@ -28,7 +28,7 @@ type estimate struct {
 	bytes atomic.Int64
 }
 
-// record updates the estimate from one list. See Visit.RecordListSize for the arguments.
+// record updates the size estimate from the answer to one list request. See Visit.RecordListSize for the arguments.
 func (e *estimate) record(keys, sent, sentBytes int64) {
 	updateEstimate(&e.keys, max(keys, 1))
 	if sent > 0 {

@@ -16,8 +16,8 @@ const (
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
 	// maxUploadBytes limits the total length of concurrent uploads (requests larger than streamWindow). It is below
-	// maxIncompleteBytes to leave room for the uploads that wait for their turn. Each of those may already have sent
-	// streamWindow bytes.
+	// maxIncompleteBytes to leave room for the uploads that wait for permission to send. Each of those may already have
+	// sent streamWindow bytes.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
@@ -40,7 +40,7 @@ const (
 	// maxUnreadBytes limits the memory held by answers that the client has not read yet. The limit is per connection
 	// and per kind of answer (budget.go).
 	maxUnreadBytes = 64 << 20
-	// maxCharge caps the number of bytes that one answer counts against a budget. The cap keeps a single large
+	// maxCharge caps the number of bytes that one answer counts against a memory [budget]. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
 	// maxOverdrawn is the hard limit of a connection's [budget] for unread answers. A budget can exceed its normal

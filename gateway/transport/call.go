@@ -75,8 +75,8 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget is the [budget] that the call's answer counts against, or the one in which the call waits for room. It is
-	// nil if the call neither uses a budget nor waits for one.
+	// budget is the memory [budget] that the call's answer counts against, or the one in which the call waits for room.
+	// It is nil if the call neither uses a budget nor waits for one.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
@@ -90,7 +90,7 @@ type Call struct {
 	sendWindow int64
 	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
 	lastDataEnd int64
-	// movedAt is the server tick at which the call last made progress in receiving or sending.
+	// movedAt is the value of the coarse clock Server.ticks when the call last made progress in receiving or sending.
 	movedAt uint32
 	// heldBytes is the memory reserved for the request while it is incomplete, or while the call waits for the client
 	// to read earlier answers (see [budget]).
@@ -98,13 +98,13 @@ type Call struct {
 	// neededWindow is how many more bytes of flow-control window the server must grant, so that the client can send the
 	// whole request.
 	neededWindow int
-	// uploadElem is the call's element in uploads.waiting, the queue for upload turns. It is nil if the call is not in
-	// that queue.
+	// uploadElem is the call's element in uploads.waiting, the queue of large requests that wait for permission to
+	// send. It is nil if the call is not in that queue.
 	uploadElem *list.Element
 	// drained is signaled when the call's send queue shrinks or the call ends. It is nil for a unary call, unless the
 	// call uses SendLong.
 	drained *sync.Cond
-	// corked is set between Cork and Uncork. It may be read without the lock.
+	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
 	corked atomic.Bool
 	// longMessage is the message that SendLong began most recently.
 	longMessage *LongMessage

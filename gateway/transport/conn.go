@@ -29,7 +29,7 @@ type conn struct {
 	// base is the parent context of all calls. It carries the peer.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// copyOutput is set if all output must be copied into one buffer before it is written. Otherwise a layer such
-	// as TLS would make a separate write for each piece.
+	// as TLS would make a separate write for each buffer.
 	copyOutput bool
 	// heardAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
 	heardAt atomic.Uint32
@@ -78,15 +78,16 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory, in bytes, held by incomplete messages and by the requests of calls that wait for room
-	// in a [budget].
+	// unfinished is the memory, in bytes, held by incomplete messages and by the requests of calls that wait for the
+	// client to read earlier answers (see [budget]).
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pingedAt is the server tick at which a keepalive ping was sent. It is 0 if no ping awaits an answer.
+	// pingedAt is the value of the coarse clock Server.ticks when a keepalive ping was sent. It is 0 if no ping awaits
+	// an answer.
 	pingedAt uint32
 	// lastAnswers is the [Answers] collector that most recently answered a call of this connection. Answers.Add checks
 	// it, so that the collector does not record the same connection again for every answer. Answers.Send clears it.

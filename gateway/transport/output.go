@@ -84,7 +84,7 @@ func (o *output) parts(dst [][]byte) [][]byte {
 	return dst
 }
 
-// release frees the pieces and resets the output.
+// release frees the message buffers that the output references, and resets the output.
 func (o *output) release() {
 	for i := range o.references {
 		o.references[i].free()

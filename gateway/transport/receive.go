@@ -413,8 +413,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call can start now, and if so marks it as running. A call that cannot start is refused
-// or postponed. A call that is already ending is left alone.
+// beginLocked reports whether a call can start now, and if so marks it as running. A call that cannot start is refused,
+// or waits for the client to read earlier answers (see [budget]). A call that is already ending is left alone.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -167,7 +167,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// inTicks converts a duration to ticks, rounding up.
+// inTicks converts a duration to ticks of the coarse clock Server.ticks, rounding up.
 func (s *Server) inTicks(d time.Duration) uint32 {
 	return uint32(min((d-1)/s.tickLength+1, math.MaxInt32))
 }

@@ -3,7 +3,8 @@ package transport
 import "context"
 
 // shortTimeoutDivisor determines the shorter timeout that applies to stalled calls when the connection is low on
-// memory. That timeout is Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks.
+// memory. That timeout is Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks of the coarse
+// clock Server.ticks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -43,8 +44,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes, capped at maxCharge, or 0 if a [budget] already counts them.
-// Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their unread bytes instead.
+// unbudgetedBytesLocked returns the call's queued bytes, capped at maxCharge, or 0 if a memory [budget] already counts
+// them. Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their unread bytes
+// instead.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -52,7 +54,8 @@ func (s *Call) unbudgetedBytesLocked() int {
 	return min(s.queued, maxCharge)
 }
 
-// unreadForLocked returns the number of ticks since the client last read any of the call's data.
+// unreadForLocked returns the time since the client last read any of the call's data, in ticks of the coarse clock
+// Server.ticks.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
 	if s.lineElem != nil { // The call is waiting for its turn to send, so measure the progress of the whole connection.

@@ -80,7 +80,7 @@ func (b *bulk) touches(key, end []byte) bool {
 }
 
 // PublishBulk is like Publish, for a revision that deletes many keys at once. The caller passes no events for these
-// keys, only the spans that cover them. The hub reads the delete events from the [Source] if a watcher needs them.
+// keys, only the key ranges that cover them. The hub reads the delete events from the [Source] if a watcher needs them.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {

@@ -113,8 +113,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is how many watchers must be lagging before a segment's events are sorted by key. Sorting saves
-// each watcher a scan of the whole segment.
+// minLaggingForSort is how many watchers must be catching up before the events of a window [segment] are sorted by key.
+// Sorting saves each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next

@@ -47,11 +47,11 @@ type Config struct {
 	// their memory with the window of recent events. The default is 16 MiB. The limit is lower if the store holds
 	// little data; see recentLimit.
 	PreviousBytes int
-	// Resources, if set, groups keys into resources. Each resource has its own history. If a resource is listed
-	// repeatedly, its objects are cached.
+	// Resources, if set, groups keys into resources. Each resource has its own [history] of recent events. If a
+	// resource is listed repeatedly, its objects are cached.
 	Resources Resources
-	// HistoryEvents limits the number of events in each resource's history. The default is 10,000; a negative value
-	// disables the cache of resources.
+	// HistoryEvents limits the number of events in each resource's [history] of recent events. The default is 10,000; a
+	// negative value disables the cache of resources.
 	HistoryEvents int
 	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
 	HistorySizes map[string]int
@@ -71,8 +71,8 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
 	// is never split, even if it exceeds these limits. The defaults are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits the work of one catch-up step. A step reads at most this many revisions from the store, or
-	// scans roughly this many events in the window. The default is 10,000.
+	// ChunkRevisions limits the work that a watcher does in one step while it catches up. A step reads at most this
+	// many revisions from the store, or scans roughly this many events in the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.ReadLarge
 	// delivers larger revisions in parts. The default is 16 MiB.
@@ -160,8 +160,8 @@ type Hub struct {
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of the attachments
-	// may be taken. The hub releases mu before waking streams.
+	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of Hub.attachments may be
+	// taken. The hub releases mu before waking streams.
 	mu sync.Mutex
 	// pos is the hub's position in the window of recent events. All earlier events have been appended to the logs of
 	// the watched ranges (see [span]).
@@ -196,7 +196,7 @@ type Hub struct {
 	waitingCount atomic.Int32
 }
 
-// wakeUp is a pending wake-up for the idle watchers of a span.
+// wakeUp is a pending wake-up for the watchers of a [span] that had read all of its events.
 type wakeUp struct {
 	sp          *span
 	idle        []*Watcher
@@ -246,8 +246,9 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers. Also wake it if the window has a new segment, so that the hub advances h.pos.
-	// Otherwise h.pos would keep old segments in memory, because the segments form a linked list.
+	// Wake the hub if there are watchers. Also wake it if the window has a new [segment] (a block of events), so that
+	// the hub advances h.pos. Otherwise h.pos would keep old segments in memory, because the segments form a linked
+	// list.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check below sees the new watcher.
@@ -327,7 +328,7 @@ func (h *Hub) preload() {
 }
 
 // errEventsTooLarge reports that events exceed their memory limit.
-var errEventsTooLarge = errors.New("watchcache: the events are too large")
+var errEventsTooLarge = errors.New("watchcache: the events read from the store exceed their memory limit")
 
 // readChanges returns the events of the revisions [from, to] from the store, and their total size. It fails with
 // errEventsTooLarge if the size exceeds maxBytes.
@@ -479,7 +480,7 @@ func (h *Hub) wakeStreams() {
 	h.mu.Lock()
 	h.passing = false
 	// h.appended may have grown while h.mu was released, because Hub.join skips all pending events if nothing is
-	// watched. No live watcher needs these events, so it is safe to count them as fanned out.
+	// watched. No live watcher needs these events, so it is safe to raise h.fanned past them.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -684,7 +685,7 @@ func (h *Hub) join(w *Watcher) bool {
 	return true
 }
 
-// leave removes live watchers from their spans. It works in batches, so that it holds h.mu only briefly.
+// leave removes each watcher from its [span], if it has one. It works in batches, so that it holds h.mu only briefly.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
 	for len(watchers) > 0 {

@@ -65,8 +65,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree of objects that was read from the store at the given revision. If the history no longer
-// holds all events after that revision, fill installs nothing and returns false.
+// fill installs a tree of objects that was read from the store at the given revision. If the resource's event [history]
+// no longer holds all events after that revision, fill installs nothing and returns false.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -223,8 +223,8 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	return kv, true
 }
 
-// scan returns a view of a span at revision; ok is false if the cache cannot serve it. REQUIRES:
-// revision is published, and the span lies in the resource.
+// scan returns a view of a key range at revision; ok is false if the cache cannot serve it. REQUIRES:
+// revision is published, and the range lies in the resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
 	if !o.isLoaded() {
 		return nil, false

@@ -63,7 +63,8 @@ type resource struct {
 
 	// serial is the resource's position in the order of creation.
 	serial int64
-	// sweptActivity is the resource's count of events and reads at the last Sweep. resources.mu guards it.
+	// sweptActivity is the resource's count of events and reads at the last call of [Hub.Sweep]. resources.mu guards
+	// it.
 	sweptActivity int64
 }
 
@@ -82,7 +83,7 @@ type resources struct {
 	// published points to window.published, the revision of the hub's newest batch of events.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the part of resources.bytes that the histories use.
+	// eventBytes is the part of resources.bytes that recent events use (see [history]).
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
@@ -90,8 +91,7 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the starting point for new histories: the history of a newly cached resource begins after this
-	// revision.
+	// origin is the revision after which the event [history] of a newly cached resource begins.
 	//
 	// Invariant: every resource that has had an event above origin already has a history.
 	origin int64
@@ -165,7 +165,7 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	return r
 }
 
-// ofSpan returns the resource that contains the whole span, or nil if there is none.
+// ofSpan returns the resource that contains the whole key range, or nil if there is none.
 func (rs *resources) ofSpan(span mvcc.Span) *resource {
 	if rs.of == nil || span.End == nil {
 		return nil
@@ -243,8 +243,8 @@ func (rs *resources) shrinkHistories() {
 		}
 		// Halve every history that is larger than limit / (2 * number of resources).
 		//
-		// The smaller histories add up to at most half of the limit, so the larger ones hold more than half. One round
-		// therefore frees about a quarter of the limit or more, and rounds are rare.
+		// The smaller histories add up to at most half of the limit, so the larger ones hold more than half. One
+		// iteration therefore frees about a quarter of the limit or more, and is rarely needed.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.history.bytes.Load() > limit/2/int64(len(all)) {
@@ -358,7 +358,7 @@ func (rs *resources) startLoad(load func(context.Context)) bool {
 	return true
 }
 
-// mayFit reports whether the objects of a span might fit in the cache. It does not read their values.
+// mayFit reports whether the objects in a key range might fit in the cache. It does not read their values.
 func (rs *resources) mayFit(span mvcc.Span, revision int64) bool {
 	cur, err := rs.store.Scan(rs.ctx, span, revision)
 	if err != nil {

@@ -414,8 +414,9 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Leave two kinds of watchers for the next cycle. Some have reached revision s.barrier, and wait for the others
-		// so that progress can be reported. Some wait for the events of a bulk delete.
+		// Leave two kinds of watchers for the next cycle through the watchers (see [Stream]). Some have reached
+		// revision s.barrier, and wait for the others so that progress can be reported. Some wait for the events of a
+		// bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

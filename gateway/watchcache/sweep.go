@@ -21,7 +21,8 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// If the resource is cached again later, its new history must start after the events that are dropped here.
+		// If the resource is cached again later, its new event [history] must start after the events that are dropped
+		// here.
 		rs.origin = max(rs.origin, r.history.retire())
 		r.objects.clear()
 	}
