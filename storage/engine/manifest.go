@@ -121,7 +121,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// take decodes an edit and applies it.
+// take decodes one record of the manifest, and applies it to the list of files.
 func (l *listing) take(row []byte) error {
 	r := fieldReader{rest: row}
 	var e edit
@@ -143,7 +143,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagComparer:
 		name := r.string()
 		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
-			return fmt.Errorf("%w: it names a different key comparer than an earlier record", errUnknownManifest)
+			return fmt.Errorf("%w: the record names a different key comparer than an earlier one", errUnknownManifest)
 		}
 		l.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
@@ -185,7 +185,8 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	return nil
 }
 
-// apply applies an edit to the listing. It returns an error for an edit that Pebble would refuse, or would not write.
+// apply applies a manifest edit to the list of files. It returns an error for an edit that Pebble would refuse, or
+// would not write.
 func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
@@ -238,7 +239,7 @@ func (l *listing) backed(t tableField) bool {
 	return ok || !t.isPart
 }
 
-// encode returns the listing as a single version edit, in the format of Pebble's MANIFEST file.
+// encode returns the list of files as a single version edit, in the format of Pebble's MANIFEST file.
 func (l *listing) encode() []byte {
 	number := binary.AppendUvarint
 	out := number(nil, tagComparer)
@@ -263,10 +264,10 @@ func (l *listing) encode() []byte {
 	return out
 }
 
-// fieldReader decodes the numbers and strings of an edit.
+// fieldReader decodes the numbers and strings of a manifest record.
 type fieldReader struct {
 	rest []byte
-	// truncated is set once a read has run past the end of the edit. The remaining input is then dropped.
+	// truncated is set once a read has run past the end of the manifest record. The remaining input is then dropped.
 	truncated bool
 }
 

@@ -10,7 +10,7 @@ import (
 // manifest and format version.
 const markerPrefix = "marker."
 
-// markerFS is a file system that syncs the directory before it creates or removes a marker.
+// markerFS is a file system that syncs the directory before it creates or removes a Pebble marker file.
 //
 // This works around Pebble's issue 5825. Pebble 2.1.7 syncs only after it has created the new marker and removed the
 // old one, so the disk may reorder these steps. A power loss could then leave:
@@ -21,7 +21,7 @@ const markerPrefix = "marker."
 // markerFS is used as a pointer, because Pebble compares FS values with ==.
 type markerFS struct{ vfs.FS }
 
-// maybeSyncDir syncs the parent directory if name is a marker.
+// maybeSyncDir syncs the parent directory if name is one of Pebble's marker files (see [markerPrefix]).
 func (fs *markerFS) maybeSyncDir(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), markerPrefix) {
 		return nil

@@ -50,7 +50,7 @@ type adopter struct {
 //     revisions. Each affected key is attached again to the lease that it had at a.At.
 //  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last multi-group
 //     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
-//     counts and the progress of [Store.Scrub].
+//     counts and the progress of [Store.Scrub] in deleting compacted versions.
 //  3. It keeps the checkpoint's leases, because leases have no revision. A key may refer to a lease that
 //     was revoked after a.At, because step 1 brought the key back or because the key's group lagged.
 //     Adopt recreates such a lease with a minimal TTL, so that the key expires. Snapshots in etcd's

@@ -52,7 +52,7 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 // HasApplied reports whether the store has applied the given encoded [Effects]. It compares them with the changes that
 // are stored at the same revisions. It returns ErrCompacted if a compaction might have removed some of those changes.
 //
-// REQUIRES: the effects create a revision, and change only keys. No Scrub is running.
+// REQUIRES: the effects create a revision, and change only keys. [Store.Scrub] is not deleting compacted versions.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	revisions, err := RevisionsOf(effects)
 	if err != nil {

@@ -114,7 +114,7 @@ func (e *Export) Applied() Applied { return e.applied }
 // ConfState returns raft's configuration in the view, nil if there is none.
 func (e *Export) ConfState() []byte { return e.conf }
 
-// Next returns the next chunk, which is valid until the next call. After the last chunk it returns io.EOF.
+// Next returns the next chunk of rows, which is valid until the next call. After the last chunk it returns io.EOF.
 func (e *Export) Next() ([]byte, error) {
 	if e.ended {
 		return nil, io.EOF

@@ -12,8 +12,9 @@ import (
 // HashKV returns a checksum of the versions up to rev that survive the last compaction. A rev of 0 means the current
 // revision.
 //
-// The checksum is the same on every member, regardless of Scrub's progress. etcd computes the same checksum after the
-// same requests: the CRC-32C of each revision and its KeyValue, in revision order (etcd, storage/mvcc/hash.go).
+// The checksum is the same on every member, even if some have not deleted their compacted versions yet. etcd computes
+// the same checksum after the same requests: the CRC-32C of each revision and its KeyValue, in revision order (etcd,
+// storage/mvcc/hash.go).
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -113,7 +114,7 @@ func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	return w.err
 }
 
-// add hashes the walk's current change.
+// add hashes the change at which w is positioned.
 func (h *hasher) add(w *walk) error {
 	rec, err := w.record()
 	if err != nil {

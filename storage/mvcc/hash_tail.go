@@ -22,9 +22,10 @@ type HashTail struct {
 }
 
 // NewHashTail hashes the changes between the previous compaction and a new one at the given revision. It returns nil if
-// [Store.Scrub] has already deleted some of these changes. This can happen if the member restarts during a scrub.
+// [Store.Scrub] has already deleted some of these changes. This can happen if the member restarts while it deletes
+// compacted versions.
 //
-// REQUIRES: all changes up to the given revision are applied, and no scrub is running.
+// REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -79,7 +80,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 		return 0, err
 	}
 	defer w.close()
-	// If a later compaction has passed t.To, the walk may miss versions that the hash needs.
+	// If a later compaction has passed t.To, the iteration may miss versions that the hash needs.
 	if compactedIn(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}

@@ -111,7 +111,7 @@ func RemoveIngests(fs engine.FS, dir string) error {
 	return nil
 }
 
-// Add adds the next chunk. After an error the ingest can only be dropped.
+// Add adds the next chunk of rows from an [Export]. After an error the ingest can only be dropped.
 func (in *Ingest) Add(chunk []byte) error {
 	if in.err == nil {
 		if err := in.add(chunk); err != nil {

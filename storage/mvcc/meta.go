@@ -20,7 +20,7 @@ const (
 	metaCompacted = "compacted"
 	// metaScrubbed: the main revision up to which [Store.Scrub] has deleted compacted versions, 8 bytes.
 	metaScrubbed = "scrubbed"
-	// metaFreed: the total size of the versions that Scrub has deleted, as an 8-byte number; see Store.Bytes.
+	// metaFreed: the total size of the compacted versions deleted so far, as an 8-byte number; see Store.Bytes.
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"

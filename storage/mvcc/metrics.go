@@ -11,7 +11,7 @@ type Stats struct {
 	Puts, Deletes int64
 	// PutBytes is the total size of the keys and values that were put.
 	PutBytes int64
-	// Scrubbed counts the versions that Scrub has deleted.
+	// Scrubbed counts the compacted versions that [Store.Scrub] has deleted.
 	Scrubbed int64
 }
 
@@ -46,7 +46,7 @@ func versionBytes(key []byte, record int) int64 {
 }
 
 // Bytes returns the uncompressed size of the stored versions, which is the measure for quotas. The size differs between
-// replicas only by the versions that they have not scrubbed yet.
+// replicas only by the compacted versions that they have not deleted yet.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.

@@ -47,11 +47,11 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	}
 }
 
-// Scanner is a Cursor over stored rows. Batches and scrubs do not affect an open Scanner. It must be closed, and is
-// not safe for concurrent use.
+// Scanner is a Cursor over stored rows. Later writes and deletions of compacted versions do not affect an open Scanner.
+// It must be closed, and is not safe for concurrent use.
 type Scanner struct {
 	openSegment
-	// rest holds the segments after the current one.
+	// rest holds the parts of the span that follow the current [Segment].
 	rest []openSegment
 	ctx  context.Context
 	main int64
@@ -100,8 +100,8 @@ func (s *Store) scan(ctx context.Context, span Span, rev int64) (*Scanner, error
 	return &Scanner{openSegment: open, ctx: ctx, main: rev}, nil
 }
 
-// ScanSegments opens a Scanner over a sequence of segments. REQUIRES: the segments are disjoint and
-// in key order.
+// ScanSegments opens a Scanner over several key ranges, each in its own [Segment]. REQUIRES: the segments are disjoint
+// and in key order.
 func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
 	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
 	for _, seg := range segments {
@@ -190,8 +190,8 @@ func (sc *Scanner) nextSegment() {
 }
 
 // settle moves the iterator to the version that is visible at the scan's revision, skipping keys that have only
-// newer versions. live is false if the key is deleted at that revision. ok is false at the end of the segment or
-// on an error.
+// newer versions. live is false if the key is deleted at that revision. ok is false at the end of the current [Segment]
+// or on an error.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

@@ -11,13 +11,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ScrubPending reports whether Scrub has work left from a compaction.
+// ScrubPending reports whether [Store.Scrub] still has to delete versions that a compaction has freed.
 func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether Scrub has completed its work up to revision rev. It also returns true if Scrub
-// has no work pending.
+// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. It also returns true
+// if Scrub has no work pending.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -30,8 +30,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which reads are sure to be complete: Scrub has deleted no version that
-// was current at or after that revision.
+// CompleteFrom returns the lowest revision at which reads are sure to be complete: [Store.Scrub], which deletes
+// compacted versions, has deleted none that was current at or after that revision.
 //
 // Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller can read first and call
 // CompleteFrom afterwards. If the read's revision is at least the result, the read has missed no version.
@@ -58,8 +58,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns the revision up to which Scrub may run. The limit is below any pending BulkDelete
-// (bulk.go), because Scrub needs the tombstones that the BulkDelete has yet to write.
+// scrubLimit returns the revision up to which Scrub may delete compacted versions. The limit is below any pending
+// BulkDelete (bulk.go), because Scrub needs the tombstones that the BulkDelete has yet to write.
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -84,7 +84,7 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	}()
 	from, last, target := s.scrubFrom(), s.Scrubbed(), s.scrubLimit(to)
 	if from >= target {
-		return true, nil // A snapshot has replaced the store's rows, and left nothing to scrub.
+		return true, nil // A snapshot has replaced the store's rows, and left no compacted versions to delete.
 	}
 	if s.partlyScrubbed.Load() {
 		last = from
@@ -114,9 +114,10 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs a range of revisions in steps. Each step ends at a revision, and leaves all rows that a compaction
-// at that revision would keep. These include the tombstones written at that revision (doc.go, invariant 4). So if the
-// member restarts in the middle of a round, the store can still be read from that revision on.
+// scrubRound deletes the compacted versions of a range of revisions, in steps. Each step ends at a revision, and leaves
+// all rows that a compaction at that revision would keep. These include the tombstones written at that revision
+// (doc.go, invariant 4). So if the member restarts in the middle of a round, the store can still be read from that
+// revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -132,7 +133,7 @@ type scrubRound struct {
 	changes []scrubChange
 	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
 	tooLong bool
-	// last is the last revision that is completely scrubbed.
+	// last is the revision up to which all compacted versions are deleted.
 	last int64
 	// looked counts the examined changes.
 	looked int
@@ -150,7 +151,7 @@ type scrubChange struct {
 	rev Revision
 	// replacedRev is the revision of the key's previous version. It is zero in two cases:
 	//   - The key has no previous version.
-	//   - The previous version is a tombstone from this round. The tombstone's own scrubChange deletes it.
+	//   - The previous version is a tombstone from this [scrubRound]. The tombstone's own scrubChange deletes it.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
@@ -240,7 +241,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the changes that this round will scrub from the revision index into r.changes. It reads whole revisions,
+// list reads the changes of this [scrubRound] from the revision index into r.changes. It reads whole revisions,
 // and normally at least one. If a single revision has too many changes for one round, list stops before that revision
 // (see cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {

@@ -7,8 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Keeper receives the versions that a scrub is about to delete. Its methods run on the scrubbing
-// goroutine.
+// Keeper receives the compacted versions that [Store.Scrub] is about to delete. Its methods run on Scrub's goroutine.
 //
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
@@ -35,8 +34,8 @@ type Keeper interface {
 	EndRound(to int64)
 }
 
-// SetKeeper sets the Keeper that receives the versions deleted by scrubs. It must be called before the first
-// scrub.
+// SetKeeper sets the Keeper that receives compacted versions before they are deleted. It must be called before the
+// first call of [Store.Scrub].
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
 // KeyRevision identifies one version of a key. It also holds the revision of the key's next version.

@@ -14,7 +14,7 @@ import (
 // any version is deleted. After a crash, the recorded revision may therefore be only partly scrubbed. To finish it, the
 // first scrub after Open starts one revision earlier.
 
-// scrubFrom returns the revision at which the next scrub starts. REQUIRES: s.scrubMu is held.
+// scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
 	if !s.resumed || s.partlyScrubbed.Load() {

@@ -22,15 +22,16 @@ type Store struct {
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
-	// scrubbed is the revision up to which Scrub has run.
+	// scrubbed is the revision up to which [Store.Scrub] has deleted compacted versions.
 	scrubbed atomic.Int64
 	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
 	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while [Store.Scrubbed] returns a revision that is not fully scrubbed yet. This happens if
-	// the revision has so many changes that scrubbing it takes several steps (see scrublong.go).
+	// partlyScrubbed is set while [Store.Scrubbed] returns a revision whose replaced versions are not all deleted yet.
+	// This happens if the revision has so many changes that the deletion takes several steps (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once Scrub has finished any work left by an earlier process. Guarded by scrubMu.
+	// resumed is set once [Store.Scrub] has finished any deletion of compacted versions that an earlier process left
+	// incomplete. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
 	// no limit. Scrub adjusts it so that the versions that a round copies to the history fit in Keeper.MaxRoundBytes.
@@ -83,7 +84,7 @@ type Store struct {
 
 	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
 	bytes atomic.Int64
-	// freed is the total size of the versions that scrubs have deleted. Guarded by scrubMu.
+	// freed is the total size of the compacted versions that have been deleted. Guarded by scrubMu.
 	freed int64
 
 	counts Counts
@@ -156,7 +157,8 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// WorkDone returns a progress counter. It increases while the store counts many keys or applies a long entry.
+// WorkDone returns a progress counter. It increases while the store counts many keys or applies a log entry in several
+// batches.
 func (s *Store) WorkDone() int64 { return s.worked.Load() }
 
 // Group returns the store's group.

@@ -407,8 +407,8 @@ func (s *Store) RecordTables(fn func(RecordTable)) error {
 	return err
 }
 
-// History calls fn for every stored version of a key, oldest first, including compacted ones that
-// are not scrubbed yet. The Version is valid only during the call.
+// History calls fn for every stored version of a key, oldest first, including compacted ones that are not deleted yet.
+// The Version is valid only during the call.
 func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error) error {
 	if len(key) == 0 {
 		return nil

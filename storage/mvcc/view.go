@@ -30,7 +30,7 @@ type Version struct {
 	Rev        Revision
 	Key, Value []byte
 	Head       Head
-	// Tombstone is set for a deletion, which has no Value and no Head.
+	// Tombstone is set for a deletion, which has no value and no metadata ([Head]).
 	Tombstone bool
 }
 

@@ -108,7 +108,7 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 // next moves to the next revision. It returns false at the end, or after setting err.
 func (w *walk) next() bool {
 	if w.steps++; w.steps%stepsPerCheck == 0 {
-		runtime.Gosched() // Long walks are not urgent, so let other goroutines run.
+		runtime.Gosched() // Long iterations are not urgent, so let other goroutines run.
 		if w.err = w.ctx.Err(); w.err != nil {
 			return false
 		}
@@ -170,7 +170,7 @@ func (w *walk) moveBulk(s *storeWalk) {
 	}
 }
 
-// rewind restarts the walk.
+// rewind restarts the iteration at the first change.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
 // data returns an iterator over the versions in w.cur, the store that holds the current revision.

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// DefaultSegmentBytes is the size at which a segment is full.
+// DefaultSegmentBytes is the size at which a log file is full.
 const DefaultSegmentBytes = 16 << 20
 
 // Position is an entry's place in a group's log.
@@ -46,7 +46,7 @@ type Stored struct {
 
 // Config configures Files.
 type Config struct {
-	// Dir is the directory of the segments. It must exist.
+	// Dir is the directory of the log files. It must exist.
 	Dir string
 	FS  engine.FS
 	// SegmentBytes defaults to DefaultSegmentBytes.
@@ -61,17 +61,17 @@ type Config struct {
 // Files stores the logs of all groups of a member.
 type Files struct {
 	cfg Config
-	// bytesWritten counts all bytes written. size is the current total size of the segments.
+	// bytesWritten counts all bytes written. size is the current total size of the log files.
 	bytesWritten, size atomic.Int64
 
 	// writeMu serializes writers, and guards the fields between here and mu. Acquire writeMu before mu.
 	writeMu sync.Mutex
-	// w writes to the newest segment. Its file is nil if there is no segment.
+	// w writes to the newest log file. w.file is nil if there is no log file.
 	w recordWriter
-	// unsynced is set if the last record was not synced.
+	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
 	failed   bool
-	// places holds the locations of the entries in the current record.
+	// places holds the locations of the entries in the record that is being written to the log file.
 	places []place
 
 	// mu guards the fields below. Changing them requires both writeMu and mu, so either lock suffices for reading.
@@ -79,7 +79,7 @@ type Files struct {
 	// Do not take another lock or access a file while holding mu. Raft's heartbeat goroutine needs mu, and must keep
 	// running even if the disk hangs.
 	mu sync.Mutex
-	// segments is sorted by number, the newest last.
+	// segments holds the log files, sorted by number, the newest last.
 	segments []*segment
 	// groups is sorted by ID.
 	groups []*groupLog
@@ -91,7 +91,7 @@ type groupLog struct {
 	id mvcc.GroupID
 	// truncatedOnDisk is the index of the last truncation that has reached the disk.
 	truncatedOnDisk uint64
-	// oldestNeeded is the number of the oldest segment that is needed to load this log from disk.
+	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
 	// entries holds the location of each entry after Stored.Begins, in index order. A later entry is never in an older
 	// segment. While the log is being loaded, the segment number is 0 for an entry that has not been found yet.
@@ -148,7 +148,7 @@ func (l *groupLog) put(index uint64, p place) error {
 	return nil
 }
 
-// Open reads all segments. It returns an error if entries are missing or damaged.
+// Open reads all log files. It returns an error if entries are missing or damaged.
 func Open(cfg Config) (*Files, error) {
 	if cfg.SegmentBytes == 0 {
 		cfg.SegmentBytes = DefaultSegmentBytes
@@ -175,7 +175,7 @@ func (f *Files) Close() error {
 // Written returns the number of bytes written to the log files since they were opened.
 func (f *Files) Written() int64 { return f.bytesWritten.Load() }
 
-// Size returns the total size of the segments.
+// Size returns the total size of the log files.
 func (f *Files) Size() int64 { return f.size.Load() }
 
 // search returns the index of a group's log in f.groups, or the index at which it would be inserted.
@@ -229,7 +229,7 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 }
 
 // PinnedBytes returns how many bytes cannot be freed while the entry at index is needed. That is the total size of
-// the entry's segment and all later segments. The newest segment does not count, because it is never freed.
+// the entry's log file and all later ones. The newest file does not count, because it is never freed.
 func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -281,8 +281,8 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// pin locates an entry, and protects its segment from reuse and removal until unpin is called. The caller can then read
-// without a lock, so writers never wait for readers.
+// pin locates an entry, and protects its log file from reuse and removal until unpin is called. The caller can then
+// read without a lock, so writers never wait for readers.
 func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

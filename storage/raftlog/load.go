@@ -20,7 +20,7 @@ const (
 	maxEntries = 1 << 28
 )
 
-// load reads the segments.
+// load reads the log files.
 func (f *Files) load() error {
 	names, err := f.cfg.FS.List(f.cfg.Dir)
 	if err != nil {
@@ -68,7 +68,7 @@ func (f *Files) load() error {
 	return f.openForAppend(last, end)
 }
 
-// openForAppend opens the newest segment for appending. The segment's last record occupies the offsets [start, end).
+// openForAppend opens the newest log file for appending. The file's last record occupies the offsets [start, end).
 func (f *Files) openForAppend(start, end int64) error {
 	s := f.segments[len(f.segments)-1]
 	var err error
@@ -123,7 +123,7 @@ func (f *Files) firstNeeded() (int, error) {
 // errEnough stops eachRecord early.
 var errEnough = errors.New("enough")
 
-// replay applies the records of a segment, and returns the start and end offsets of the last record.
+// replay applies the records of a log file, and returns the start and end offsets of the last record.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 	return f.eachRecord(s, func(items []item) error {
 		for i := range items {
@@ -145,8 +145,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
-		// Each segment begins with the state of every log. In the first replayed segment, this state initializes the
-		// log. In a later segment, it must match the log that has been replayed so far.
+		// Each log file begins with the state of every group's log. In the first replayed file, this state initializes
+		// the log. In a later file, it must match the log that has been replayed so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {
@@ -175,7 +175,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 	return nil
 }
 
-// eachRecord calls fn for each record of a segment, and returns the start and end offsets of the
+// eachRecord calls fn for each record of a log file, and returns the start and end offsets of the
 // last record. It returns an error if a complete record follows an incomplete one.
 func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, err error) {
 	file, err := f.cfg.FS.Open(f.path(s))

@@ -37,7 +37,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // errBadRecord means that a record is incomplete or invalid.
 var errBadRecord = errors.New("raftlog: the record is incomplete or invalid")
 
-// recordWriter writes records to a segment. Errors are sticky, and recordWriter.end returns them.
+// recordWriter writes records to a log file. Errors are sticky, and recordWriter.end returns them.
 type recordWriter struct {
 	file engine.File
 	// offset is the file offset of the next write.
@@ -120,21 +120,21 @@ func (w *recordWriter) end() error {
 	return w.err
 }
 
-// item is a decoded item of a record.
+// item is one decoded part of a record in a log file, such as a raft entry or a truncation.
 type item struct {
 	kind     byte
 	group    mvcc.GroupID
 	position Position
 	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
-	// from is the number of the oldest segment that is still needed. It is set only if kind is itemFrom.
+	// from is the number of the oldest log file that is still needed. It is set only if kind is itemFrom.
 	from      uint64
 	hardState []byte
 	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.
 	entry place
 }
 
-// recordReader reads records from a segment. It returns errBadRecord for an incomplete one.
+// recordReader reads records from a log file. It returns errBadRecord for an incomplete one.
 type recordReader struct {
 	in io.Reader // in is a buffered reader.
 	id uint64
