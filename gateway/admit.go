@@ -30,8 +30,8 @@ type admitter struct {
 }
 
 // admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
-// handler returns. The exception is a wide list (see [admission.Visit.IsWideList]), which keeps them until its answer
-// is sent.
+// handler returns. The exception is a list that takes several seats (see [admission.Visit.IsWideList]), which keeps
+// them until its answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.limiter == nil {
 		return handler(ctx, req)
@@ -111,8 +111,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the list still counts against the CPU limit for wide lists (see cpuShare). If gRPC
-	// encoded it later, that work would escape the limit.
+	// Encode the answer here, while the list still counts against the CPU limit for lists with several admission seats
+	// (see cpuShare). If gRPC encoded it later, that work would escape the limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
@@ -154,8 +154,8 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits until the list may use one of the processors that wide lists share. It does nothing if the list is
-// not wide, or already holds a processor.
+// acquire waits until the list may use one of the processors that lists with several admission seats share. It does
+// nothing if the list has only one seat, or already holds a processor.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil
@@ -169,7 +169,7 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 // number of wide lists run at once (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
 	// A linearizable list calls ReadIndex before AcquireProcessor. Otherwise, during a loss of quorum, such lists would
-	// hold all of AcquireProcessor's slots while they wait, and block serializable lists.
+	// hold all CPUs that AcquireProcessor hands out while they wait, and block serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

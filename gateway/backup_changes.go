@@ -74,5 +74,6 @@ func (c changesSender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// errSuspectSource has the code Unavailable, so that "backup follow" tries another member.
+// errSuspectSource means that a CORRUPT alarm names this member. It has the code Unavailable, so that "backup follow"
+// tries another member.
 var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

@@ -23,7 +23,7 @@ type heldVisit struct {
 	timer *time.Timer
 }
 
-// leave releases the seats, unless they are already released.
+// leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
 	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave starts waiting requests.
 	// One of them may free the buffers of this list's answer, and freeing them calls this method again.
@@ -51,7 +51,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	mark := pool.Get(bufferpool.MinBytes) // gRPC would not call Put for a buffer of 1 KiB or less.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the seats.
+	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the admission
+	// seats.
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	return h
 }

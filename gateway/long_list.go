@@ -156,8 +156,8 @@ func (l *longList) send() error {
 // errListChanged means that a list does not have the size that the store measured beforehand.
 var errListChanged = status.Error(codes.Internal, "pebbledash: the size of a list changed while it was being sent")
 
-// finish sends the padding and the final fields. It fails if keys are missing, so that a truncated list never looks
-// complete.
+// finish pads the message to its announced length, and sends the final fields. It fails if keys are missing, so that a
+// truncated list never looks complete.
 func (l *longList) finish() error {
 	if l.bytesLeft < minPadding || l.keysLeft != 0 {
 		return errListChanged
@@ -192,9 +192,9 @@ func (l *longList) appendSuffix(b []byte) []byte {
 }
 
 const (
-	// minPadding is the size of the shortest padding: one field with a one-byte value.
+	// minPadding is the fewest bytes that [appendPadding] can append: one field with a one-byte value.
 	minPadding = 2
-	// paddingPart bounds the bytes of padding that are appended at a time.
+	// paddingPart bounds the bytes that one call of [appendPadding] appends.
 	paddingPart = 16 << 10
 )
 

@@ -65,10 +65,10 @@ type migration struct {
 	// revision of their own snapshot. This is how they detect a gap (see GapEnd), which they cannot fill.
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
-	// compacted before they were copied. Versions below GapEnd may be missing.
+	// cluster compacted before they were copied. Versions below GapEnd may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
-	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be mirrored until Empty is
-	// set.
+	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be copied from the source
+	// cluster until Empty is set.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`
@@ -188,7 +188,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			return migratingError(s.store)
 		}
 		if r.Base > max(m.running.Base, m.running.GapEnd, s.store.Revision()) {
-			// Record a gap: the source has compacted revisions before they were copied.
+			// Record a gap: the source cluster has compacted revisions before they were copied.
 			m.running.GapEnd = r.Base
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
@@ -386,7 +386,7 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 	}
 }
 
-// Finish copies the source's users and ends the migration.
+// Finish copies the source cluster's users and ends the migration.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
@@ -428,7 +428,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 	return &migrationpb.FinishResponse{Header: s.header(revision)}, nil
 }
 
-// importUsers copies the source's users and roles into this cluster, unless they are already there.
+// importUsers copies the source cluster's users and roles into this cluster, unless they are already there.
 func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.Row) error {
 	version, there, err := s.store.LinearizableRecords(ctx, auth.Table)
 	if err != nil {

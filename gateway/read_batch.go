@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the calls that were waiting for a seat, and got one when a read of this batch finished. They still
-	// have to be woken, which [readBatch.notify] does.
+	// handoff holds the calls that were waiting for an admission seat, and got one when a read of this batch finished.
+	// They still have to be woken, which [readBatch.notify] does.
 	handoff admission.Handoff
 }
 

@@ -5,8 +5,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// RecordsChanged updates the server's cached copy of a table of records. It must be called after each change of
-// the table (see member.Config). It does not block.
+// RecordsChanged updates the server's cached copy of a table of cluster data, such as users or alarms. It must be
+// called after each change of the table (see member.Config). It does not block.
 func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:

@@ -40,7 +40,8 @@ var pinningMethods = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
-// stallMonitor creates the guards against stalled clients. It counts and logs the calls that they end.
+// stallMonitor creates each [stallGuard], which ends a call whose client has stalled. It counts and logs the calls
+// that the guards end.
 type stallMonitor struct {
 	log     *slog.Logger
 	clock   clock.Clock

@@ -84,7 +84,8 @@ type Store interface {
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records returns a table and its version. It reads this member's applied state.
+	// Records returns a table of cluster data, such as users or alarms, and its version. It reads this member's applied
+	// state.
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// LinearizableRecords is like Records, but linearizable.
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
@@ -101,7 +102,7 @@ type Store interface {
 	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
 	// that a call of Snapshot would include.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes to w all changes after the revision that mark identifies.
+	// WriteChanges writes to w all changes after the revision that the [backup.Mark] identifies.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
 	// CheckMark checks that mark identifies a revision that this cluster has created. After a restore, an older
 	// mark might not.

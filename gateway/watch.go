@@ -51,7 +51,7 @@ type watchServer struct {
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
 	// largeResponse is a semaphore of size one. Only the stream that holds it may assemble a large response of unknown
-	// size in memory. Other streams must measure their responses first (see watch_large.go).
+	// size in memory. Other streams must first compute the size of their responses (see watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a semaphore that limits the memory of large responses. Before a stream assembles such a
 	// response in memory, it measures the response and acquires that many bytes.
@@ -74,8 +74,8 @@ func (s *watchServer) init() {
 	}
 }
 
-// wakeOnStop wakes every stream when the server or the hub stops, so that a waiting stream need not select on their
-// stop channels.
+// wakeOnStop wakes every stream when the server or the [watchcache.Hub] stops, so that a waiting stream need not select
+// on their stop channels.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:

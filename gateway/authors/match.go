@@ -30,11 +30,12 @@ type Source interface {
 	Find(key string, from, to time.Time) ([]*auditlog.Request, error)
 }
 
-// Finder finds the authors of changes.
+// Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
 // Authors implements historyclient.AuthorsFunc. If it cannot read all the requests that may have made the change, it
-// returns only proven authors, if any. A guess from an incomplete set of requests could name the wrong user.
+// returns only the users who certainly made it, if any. A guess from an incomplete set of requests could name the wrong
+// user.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil

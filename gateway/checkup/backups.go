@@ -12,13 +12,13 @@ const (
 	followPause = 5 * time.Minute
 )
 
-// backups returns a finding if the next backup is late. It also records in c the time of the last backup, and whether
+// backups returns a [Finding] if the next backup is late. It also records in c the time of the last backup, and whether
 // "backup follow" is running.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
-	// Backups made before knownSince may be missing from the reports, because a member forgets its backups when it
-	// restarts.
+	// Backups made before knownSince may be missing from the members' health reports, because a member forgets its
+	// backups when it restarts.
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {

@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	// freshFor is how long collected reports are reused.
+	// freshFor is how long the members' health reports are reused.
 	freshFor = time.Second
-	// askTimeout is how long to wait for another member's report.
+	// askTimeout is how long to wait for another member's health report.
 	askTimeout = readTimeout + 2*time.Second
 	// maxOffset is the largest tolerated clock difference, as in etcd.
 	maxOffset = time.Second
 	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
-	// fullPercent is the quota usage, in percent, that triggers a finding.
+	// fullPercent is the quota usage, in percent, that is reported as a problem.
 	fullPercent = 80
 )
 
@@ -43,7 +43,7 @@ type Cluster struct {
 type Member struct {
 	ID   uint64
 	Name string
-	// Report is nil if the member sent no report. The Absence field then holds a brief reason.
+	// Report is nil if the member sent no health report. The Absence field then holds a brief reason.
 	Report  *Report
 	Absence string
 	// Offset is how far the member's clock is ahead of the local clock, or negative if it is behind. Offset may
@@ -96,8 +96,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision after all reports have arrived. Otherwise the reports could include later writes, and
-	// this member would seem to lag.
+	// Read the local revision after all members' health reports have arrived. Otherwise the reports could include later
+	// writes, and this member would seem to lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -117,7 +117,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	return c
 }
 
-// fetchReport fetches another member's report into other.Report. On failure it records the reason, if known.
+// fetchReport fetches another member's health report into other.Report. On failure it records the reason, if known.
 func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	if !m.cfg.Source.IsConnected(other.ID) {
 		other.markAbsent("not connected", "The member is down, or cannot be reached from this one.",
@@ -134,7 +134,7 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		other.markAbsent("older version", "The member runs an older version, which does not report its disk, certificates and clock.",
 			"Upgrade it. Until then, use its own /readyz and metrics.")
 	case err != nil || json.Unmarshal(reply, &r) != nil:
-		// Nothing to do here: Member.addFindings will later note that the report is missing.
+		// Nothing to do here: Member.addFindings will later note that the health report is missing.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
 		// If the clocks agreed, r.Time would lie between the request and the reply. The offset is how far r.Time lies
@@ -147,7 +147,7 @@ func (m *Member) markAbsent(absence, what, advice string) {
 	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
 }
 
-// addFindings adds the findings that follow from a member's report, or from its absence.
+// addFindings adds the problems that follow from a member's health report, or from its absence.
 func (m *Member) addFindings() {
 	if m.Report == nil {
 		if m.Absence == "" {

@@ -29,7 +29,7 @@ const (
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
 	// 99th percentile of an idle member.
 	fewOutliers = 2
-	// A certificate that expires within expiresSoon causes a warning. If it expires within expiresNow, the finding is
+	// A certificate that expires within expiresSoon causes a warning. If it expires within expiresNow, the warning is
 	// urgent.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
@@ -186,7 +186,7 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 	return bound
 }
 
-// addFindings adds the findings from the metrics to a report. ago(d) returns the sample taken d earlier.
+// addFindings adds the problems that the metrics show to a health report. ago(d) returns the sample taken d earlier.
 func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {

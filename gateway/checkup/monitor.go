@@ -18,7 +18,7 @@ import (
 const (
 	// sampleInterval is how often the metrics are sampled.
 	sampleInterval = time.Minute
-	// readTimeout limits the linearizable read that a member performs to build its report.
+	// readTimeout limits the linearizable read that a member performs to build its health report.
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
@@ -62,7 +62,7 @@ type Config struct {
 type Monitor struct {
 	cfg     Config
 	started time.Time
-	// reporting is a semaphore that is held while a report is built.
+	// reporting is a semaphore that is held while this member's health report is built.
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
@@ -76,7 +76,8 @@ type Monitor struct {
 	// followed is when "backup follow" was last seen fetching changes from this member.
 	followed time.Time
 
-	// collectMu guards the fields below, and is held while reports are collected. It is taken before mu.
+	// collectMu guards the fields below, and is held while the members' health reports are collected. It is taken
+	// before mu.
 	collectMu sync.Mutex
 	cluster   *Cluster
 	collected time.Time
@@ -111,7 +112,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// measure samples the metrics, and adds the resulting findings to r.
+// measure samples the metrics, and adds the problems that they show to r.
 func (m *Monitor) measure(r *Report) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -149,7 +150,7 @@ func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 	return text
 }
 
-// report builds this member's report. It returns nil if ctx is done first.
+// report builds this member's health report. It returns nil if ctx is done first.
 //
 // Only one report is built at a time. Otherwise goroutines would pile up on a hung disk, because disk I/O cannot be
 // interrupted.
@@ -183,7 +184,7 @@ func (m *Monitor) buildReport(ctx context.Context) *Report {
 	return r
 }
 
-// check adds a finding for each failing check of /livez and /readyz.
+// check adds a [Finding] for each failing check of /livez and /readyz.
 func (m *Monitor) check(ctx context.Context, r *Report) {
 	const connections = "Check that more than half of the members are running and can reach each other."
 	source := m.cfg.Source
@@ -197,7 +198,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 	if status.IsLearner {
 		add(Warn, "The member is a learner: it does not vote, and kube-apiserver cannot use it.", "Run etcdctl member promote once it has caught up.")
 	}
-	// If there is no leader, every group fails its check. Report that as one finding, instead of one per group.
+	// If there is no leader, every group fails its check. Report that as one problem, instead of one per group.
 	isLed := status.Leader != 0
 	if !isLed {
 		add(Bad, "No leader is known, so nothing can be written.", connections)

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Level is the urgency of a finding.
+// Level is the urgency of a [Finding].
 type Level string
 
-// The values of Level. Good means that there are no findings.
+// The values of Level. Good means that no problem was found.
 const (
 	Good Level = ""
 	Warn Level = "warn"
 	Bad  Level = "bad"
 )
 
-// These topics say which aspect of a member a finding is about. The console shows one value for each topic.
+// These topics say which aspect of a member a [Finding] is about. The console shows one value for each topic.
 const (
 	TopicDisk        = "disk"
 	TopicSync        = "sync"

@@ -59,8 +59,8 @@ type changesPage struct {
 // maxNamed limits how many objects are named in the page's suggested command.
 const maxNamed = 5
 
-// arguments returns the arguments of "pebbledash history" that select the page's scope, or nil if the scope cannot be
-// expressed as arguments.
+// arguments returns the arguments of "pebbledash history" that select the same keys as the page, or nil if that
+// selection cannot be expressed as arguments.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
 	case p.Of == "":
@@ -85,7 +85,7 @@ func (p *changesPage) arguments() (args []string) {
 // root returns kube-apiserver's --etcd-prefix with a trailing slash.
 func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }
 
-// changesBetween builds the page that lists the changes between two moments.
+// changesBetween builds the page that lists the changes between two times or revisions.
 func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := &changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
@@ -119,7 +119,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
 	// The cost of readByKey grows with the number of keys, and the cost of readByRevision with the number of changes.
-	// Prefer readByKey for a narrow scope, which has few keys.
+	// Prefer readByKey if the page selects a namespace or a name, and so has few keys.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -192,7 +192,8 @@ func (p *pairs) sortAndTrim() {
 	}
 }
 
-// isWanted reports whether the page should show a key. It assumes that the key is in the range of the page's scope.
+// isWanted reports whether the page should show a key. It assumes that the key is in the range that p.scope.keys
+// returns.
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))

@@ -69,7 +69,7 @@ type Config struct {
 	// History reads old versions of keys; see gateway.Server.History.
 	History func(ctx context.Context, by gateway.Caller, r *member.VersionsRequest,
 		begin func(*historypb.Head) error, emit func(*historypb.Version) error) error
-	// Authors finds the authors of a change. It may be nil.
+	// Authors finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Find searches for objects; see gateway.Server.Find.
 	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
@@ -218,7 +218,7 @@ var errForbidden = errors.New("you have no permission to read these keys")
 var (
 	// errNotFound means that a key does not exist.
 	errNotFound = errors.New("there is no such key")
-	// errNotFoundAtMoment means that a key did not exist at the chosen moment.
+	// errNotFoundAtMoment means that a key did not exist at the chosen time or revision.
 	errNotFoundAtMoment = errors.New("the key did not exist at that time")
 	// errNoResource means that a resource has no objects, or that the caller has no permission to read them.
 	errNoResource = errors.New("no such resource is stored, or you have no permission to read it")

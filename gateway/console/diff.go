@@ -56,7 +56,7 @@ type diffPage struct {
 // Earlier returns the revision just before the diff's "before" version. The link "Previous change" uses it.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
-// diff builds the page that compares a key's versions at two moments.
+// diff builds the page that compares a key's versions at two times or revisions.
 func (c *console) diff(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))

@@ -228,7 +228,7 @@ func (l *lister) isInLast(key []byte) bool {
 // folder has more keys, listAt stops reading, and starts a new read at the first key after the folder.
 const maxSkipped = 20
 
-// listAt lists the keys that existed at the past moment t.
+// listAt lists the keys that existed at the past time or revision t.
 func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 	for l.nextKey != nil {
 		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, Few: true}, 0

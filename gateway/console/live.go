@@ -36,7 +36,7 @@ type livePage struct {
 	changes
 	// All is set if the page also shows leases and events.
 	All bool
-	// Denied is set if the caller has no permission to read the scope.
+	// Denied is set if the caller has no permission to read the selected keys.
 	Denied bool
 }
 
@@ -86,8 +86,8 @@ type changes struct {
 
 var errEnough = errors.New("stopped reading early: enough results were found")
 
-// changes returns the changes in a scope, starting at the revision in the URL's "from" parameter. For from=0 it returns
-// the latest changes.
+// changes returns the changes of the selected keys, starting at the revision in the URL's "from" parameter. For from=0
+// it returns the latest changes.
 func (c *console) changes(r *http.Request) (any, error) {
 	q := r.URL.Query()
 	from, _ := strconv.ParseInt(q.Get("from"), 10, 64)

@@ -38,7 +38,7 @@ func (f finding) Parts() (all []part) {
 	return append(all, part{Text: f.Advice[at:]})
 }
 
-// findings returns the cluster's findings, most urgent first, or a single "good" finding if there are none.
+// findings returns the cluster's health problems, most urgent first, or a single "good" finding if there are none.
 func findings(c *checkup.Cluster) (all []finding) {
 	for _, f := range c.Findings {
 		if len(f.Members) > 0 {

@@ -62,7 +62,7 @@ func (c *console) parseStart(text string) (member.Moment, error) {
 	return m, nil
 }
 
-// pageMoment is the moment that a page shows.
+// pageMoment is the time or revision that a page shows.
 type pageMoment struct {
 	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string

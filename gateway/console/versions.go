@@ -188,7 +188,7 @@ func (c *console) commandFor(key, name string, args ...string) string {
 	return c.command(name, append([]string{key}, args...)...)
 }
 
-// versionAt returns the version of a key at a moment, or nil if the key did not exist then.
+// versionAt returns the version of a key at a time or revision, or nil if the key did not exist then.
 func (c *console) versionAt(r *http.Request, key []byte, t *pageMoment) (found *historypb.Version, err error) {
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.pin,
 		func(v *historypb.Version) error { found = v; return nil })

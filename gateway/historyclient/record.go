@@ -46,8 +46,8 @@ type Record struct {
 type Describer struct {
 	// Plain describes a value that is not a Kubernetes object. Its result becomes Record.Note.
 	Plain func(key, value []byte) string
-	// Authors looks up the authors of a change. It is set only by callers that run inside a member. If it is nil,
-	// Describe uses Version.Authors.
+	// Authors looks up the Kubernetes users who may have made a change. It is set only by callers that run inside a
+	// member. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or
 	// unreadable.

@@ -130,7 +130,7 @@ func inflate(rest []byte) ([]byte, error) {
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
 	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))
 	if err == nil && uint64(len(plain)) != length {
-		err = fmt.Errorf("it does not decompress to the declared length of %d bytes", length)
+		err = fmt.Errorf("the data does not decompress to the declared length of %d bytes", length)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("the compressed value is damaged: %w", err)

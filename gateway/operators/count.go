@@ -40,8 +40,8 @@ type counter struct {
 	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares holds the result of the last count. For each resource name, it has the totals per namespace and the
-	// totals per field manager.
+	// shares holds the result of the last scan of all stored keys. For each resource name, it has the totals per
+	// namespace and the totals per field manager.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.

@@ -44,10 +44,10 @@ type Source interface {
 // Config configures a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// AcquireHistorySlot waits for a free slot for reading the history. The caller must call done to release the slot.
-	// gateway.Server implements it.
+	// AcquireHistorySlot waits until the limit on concurrent reads of the history allows another one. The caller must
+	// call done after its read. gateway.Server implements it.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
-	// Authors finds the authors of a change. It may be nil.
+	// Authors finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects. search.Searcher.Find implements it.
 	Search gateway.SearchFunc

@@ -34,7 +34,7 @@ type kind struct {
 	cells func(object) []any
 }
 
-// storage lets k8s.io/apiserver read and watch a collection.
+// storage lets k8s.io/apiserver read and watch a [collection].
 type storage struct {
 	kind
 	collection *collection

@@ -89,14 +89,14 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	return visible, err
 }
 
-// enclosingRefs returns the scopes that contain an object. For a Pod, these can be "all Pods" and "the Pods in its
-// namespace". A user who may read any of these scopes may see the object.
+// enclosingRefs returns the sets of objects that contain an object. For a Pod, these can be "all Pods" and "the Pods in
+// its namespace". A user who may read any of these sets may see the object.
 func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest scope first. Authorization decisions are cached, so if the user may read that scope, most objects
-	// need no further check.
+	// Put the largest set of objects first. Authorization decisions are cached, so if the user may read that set, most
+	// objects need no further check.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name

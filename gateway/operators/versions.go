@@ -79,7 +79,8 @@ type versions struct {
 	prefix route.Prefix
 	clock  clock.Clock
 	rights *versionAuthorizer
-	// acquireSlot waits for a free slot for reading the history; see Config.AcquireHistorySlot.
+	// acquireSlot waits until the limit on concurrent reads of the history allows another one; see
+	// Config.AcquireHistorySlot.
 	acquireSlot func(context.Context) (done func(), err error)
 	authors     historyclient.AuthorsFunc
 	search      gateway.SearchFunc

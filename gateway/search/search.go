@@ -64,7 +64,8 @@ func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
 	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, min(max(1, runtime.GOMAXPROCS(0)/2), maxSearches))}
 }
 
-// withSlot waits for a free search slot, and then calls fn with a context that ends after maxDuration.
+// withSlot waits until the limit on concurrent searches allows another one, and then calls fn with a context that ends
+// after maxDuration.
 func (s *Searcher) withSlot(ctx context.Context, fn func(context.Context) error) error {
 	wait := s.clock.NewTimer(maxWait)
 	defer wait.Stop()

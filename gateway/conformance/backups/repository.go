@@ -79,7 +79,7 @@ type Follower struct {
 	log    string
 }
 
-// Follow starts a follower, which runs until the test ends.
+// Follow starts "backup follow", which runs until the test ends.
 func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	tb.Helper()
 	f := &Follower{cmd: r.Command(context.WithoutCancel(tb.Context()), append([]string{"follow"}, args...)...), log: filepath.Join(tb.TempDir(), "follower.log")}
