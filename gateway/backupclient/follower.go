@@ -57,9 +57,9 @@ type Follower struct {
 	// next marks the revision at which the next segment (a file of changes) starts. If next is nil, no segments are
 	// stored until a new backup begins.
 	next *position
-	// restorable is true if the stored backups and segments can restore the state at Follower.next.
+	// restorable is true if the stored backups and changes can restore the state at Follower.next.
 	restorable bool
-	// baseID is the ID of a backup that the stored segments build on. The follower checks that this backup still
+	// baseID is the ID of a backup that the stored changes build on. The follower checks that this backup still
 	// exists. baseID is valid while restorable is true.
 	baseID string
 	// end is the revision and time of the newest backup or segment (a file of changes) in the current [backup.Line].
@@ -150,8 +150,8 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume makes the Follower continue after the newest stored backup and its segments. It returns the time until the
-// next backup is due.
+// resume makes the Follower continue after the newest stored backup and the changes stored after it. It returns the
+// time until the next backup is due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -227,7 +227,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. From then on, segments are stored in that backup's [backup.Line], an
+// onBackupBegin is called when a backup begins. From then on, changes are stored in that backup's [backup.Line], an
 // unbroken sequence of the cluster's revisions.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()

@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	// idleInterval is the time between two segments while the cluster has no changes. These empty segments record
-	// that the repository covers the idle period.
+	// idleInterval is the time between two [backup.Segment] files while the cluster has no changes. These empty files
+	// record that the repository covers the idle period.
 	idleInterval = 10 * time.Second
-	// headLimit is how long to wait for a member to begin sending a segment. After that, the next endpoint
+	// headLimit is how long to wait for a member to begin sending the requested changes. After that, the next endpoint
 	// is tried.
 	headLimit = 10 * time.Second
-	// lastSegmentLimit is the timeout for each attempt to store the last segment at shutdown.
+	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store its last segment. A frozen member can
+	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. A frozen member can
 	// use up two attempts: one on the open connection, and another if the Follower reconnects to the same member.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
@@ -45,11 +45,11 @@ type segmenter struct {
 	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints. It is incremented each
 	// time a member fails.
 	firstEndpoint int
-	// last is the head of the last stored segment.
+	// last is the header of the last stored [backup.Segment].
 	last backup.ChangesHead
-	// storedAt is when the last segment was stored.
+	// storedAt is when the last [backup.Segment] was stored.
 	storedAt time.Time
-	// loggedAt is when a failure was last logged. It is zero as long as segments are stored successfully.
+	// loggedAt is when a failure was last logged. It is zero as long as changes are stored successfully.
 	loggedAt time.Time
 }
 
@@ -73,7 +73,7 @@ func (s *segmenter) run(ctx context.Context) {
 	}
 }
 
-// storeLast stores the last segment before a shutdown, even if ctx has ended.
+// storeLast stores the cluster's last changes before a shutdown, even if ctx has ended.
 func (s *segmenter) storeLast(ctx context.Context) {
 	var err error
 	var timedOut bool
@@ -93,7 +93,7 @@ func (s *segmenter) storeLast(ctx context.Context) {
 	}
 }
 
-// step stores one segment, and advances the Follower's position to its end. After an error, the next call
+// step stores one [backup.Segment], and advances the Follower's position to its end. After an error, the next call
 // tries the same segment again.
 func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()

@@ -90,7 +90,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 }
 
 // plan finds the keys that the destination has but the snapshot lacks, and schedules their deletion. It spreads
-// the deletions over the remaining revisions of the gap.
+// the deletions over the remaining revisions of the [gap].
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {

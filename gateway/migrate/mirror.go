@@ -397,7 +397,7 @@ func (m *mirror) phase() Phase {
 // issues 17529 and 18089).
 const errSkipped = transientError("the source's watch has skipped revisions")
 
-// mirrorWatched sends the changes that are queued in the spool to the destination.
+// mirrorWatched sends the changes that are queued on disk (see [spool]) to the destination.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
 		r, came, err := m.spool.take()
@@ -437,8 +437,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld advances m.head to the newest revision in the spool, if more than pollInterval has passed since the
-// given time.
+// refreshHeadIfOld advances m.head to the newest revision that the watch has queued, if more than pollInterval has
+// passed since the given time.
 //
 // The source is not polled while changes are being sent, so m.head can become stale. The migration would then report
 // the phase InStep even though the destination is falling behind.

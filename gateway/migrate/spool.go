@@ -123,7 +123,7 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 }
 
 // errLeftBehind means that the source has compacted changes that the watch has not delivered yet. The next attempt
-// fills the gap from a new snapshot.
+// takes the missing changes from a new snapshot.
 const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
 
 // watchFrom starts a watch on the source at the given revision, and returns once the watch is created. The watch fills

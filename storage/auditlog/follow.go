@@ -16,7 +16,7 @@ const (
 	// followInterval is how often a member polls the other members for new audit log records.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches is the maximum number of Config.Fetch calls for each other member in one round of polling.
+	// maxFetches is the maximum number of Config.Fetch calls for each other member in one poll.
 	maxFetches = 32
 	cursorLen  = 8
 )
@@ -64,7 +64,7 @@ func (l *Log) runFollower(ctx context.Context) {
 		case <-ticker.C():
 		}
 		for _, member := range l.cfg.Peers() {
-			// A member without an audit log returns an error. After any error the next round retries from the
+			// A member without an audit log returns an error. After any error the next poll retries from the
 			// same cursor.
 			if err := l.follow(ctx, member); err != nil {
 				l.cfg.Logger.Debug("cannot copy audit events from a member", "member", fmt.Sprintf("%x", member), "error", err)
@@ -73,7 +73,7 @@ func (l *Log) runFollower(ctx context.Context) {
 	}
 }
 
-// follow copies the new requests from another member's outbox into this log.
+// follow copies the new requests from another member's [Log.Outbox] into this log.
 func (l *Log) follow(ctx context.Context, member uint64) error {
 	key := numberKey(tableCursors, member)
 	var cursor []byte

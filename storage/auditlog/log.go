@@ -79,7 +79,7 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the sequence number of the last outbox entry. Only the writer uses it.
+	// sequence is the sequence number of the last entry in the outbox (see [Log.Outbox]). Only the writer uses it.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed
@@ -244,7 +244,7 @@ func (l *Log) writeQueue() {
 }
 
 // commit writes the requests' rows and the given key and value in one synced batch. The key and value are either an
-// outbox entry, or this member's position in another member's outbox.
+// outbox entry, or this member's position in another member's outbox (see [Log.Outbox]).
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {

@@ -109,7 +109,7 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))
 }
 
-// lastSequence returns the sequence number of the outbox's newest entry, or 0.
+// lastSequence returns the sequence number of the newest entry in the outbox (see [Log.Outbox]), or 0.
 func (l *Log) lastSequence() (last uint64, err error) {
 	it, err := l.db.NewIter(tableBounds(tableOutbox))
 	if err != nil {

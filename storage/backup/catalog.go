@@ -47,7 +47,7 @@ type Line struct {
 	Segments []Segment
 }
 
-// Catalog reads all manifests, and lists the segments.
+// Catalog reads all manifests, and lists the [Segment] files.
 func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	ids, err := r.IDs(ctx)
 	if err != nil {
@@ -100,7 +100,7 @@ func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 // Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken sequence of revisions.
 type Span struct {
 	From, To Point
-	// steps holds, in order, every backup and segment that ends within the span.
+	// steps holds, in order, every backup and [Segment] that ends within the span.
 	steps []step
 }
 
@@ -151,15 +151,15 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole is a range of missing revisions after a Span. The segments beyond the hole cannot be restored.
+// Hole is a range of missing revisions after a [Span]. The [Segment] files beyond the hole cannot be restored.
 //
 // A hole appears if a segment is lost, or if changes are compacted before "pebbledash backup follow" has stored them.
 type Hole struct {
-	// From is the end of the Span that precedes the hole.
+	// From is the last restorable point before the missing revisions.
 	From Point
 	// To is the end of the last [Segment] (a file of changes) that the missing revisions make impossible to restore.
 	To Point
-	// Next is the first segment after the hole.
+	// Next is the first [Segment] after the missing revisions.
 	Next Segment
 	// Bridged is true if the same [Line] has a backup with a revision above Hole.From. Restores are possible again from
 	// that backup on.
@@ -186,7 +186,7 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	return h
 }
 
-// String returns a description of the hole, for use in messages.
+// String returns a description of the missing revisions, for use in messages.
 func (h *Hole) String() string {
 	return fmt.Sprintf("the changes of revisions %d to %d are missing, so the later segments up to revision %d cannot be restored",
 		h.From.Revision+1, h.Next.After, h.To.Revision)

@@ -37,7 +37,7 @@ type ChangesReader struct {
 
 var errMalformed = errors.New("the backed-up changes are malformed")
 
-// ReadChangesHead reads the head of a change set.
+// ReadChangesHead reads the header of a change set (see changes.go).
 func ReadChangesHead(in io.Reader) (ChangesHead, error) {
 	r := readHead(in)
 	return r.Head, r.err

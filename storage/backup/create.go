@@ -193,8 +193,8 @@ func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 // maxIncrements limits the number of incremental backups on top of one full backup.
 const maxIncrements = 500
 
-// CanExtend reports whether the new backup may be an increment on top of c.Previous. It returns false if a file of
-// c.Previous is missing, or if the result would be much slower to restore than a full backup.
+// CanExtend reports whether the new backup may be an incremental backup on top of c.Previous. It returns false if a
+// file of c.Previous is missing, or if the result would be much slower to restore than a full backup.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
@@ -205,7 +205,7 @@ func (c *Creation) CanExtend() bool {
 // and that change set.
 // REQUIRES: CanExtend returns true.
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
-	// The name is random, because the checksum is not known until the increment is written.
+	// The name is random, because the checksum is not known until the file of changes is written.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
 	f.Generation = c.generationOf(f)
 	w, err := c.putChanges(ctx, f.object(), changes)

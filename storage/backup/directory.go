@@ -29,8 +29,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the name prefix of a segment's temporary file. Segments are written without a lock, so such a
-	// file may still be in use. Clean therefore removes it only once it is older than segmentTempLife.
+	// segmentTemp is the name prefix of the temporary file of a [Segment]. Segments are written without a lock, so such
+	// a file may still be in use. Clean therefore removes it only once it is older than segmentTempLife.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )

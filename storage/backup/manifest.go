@@ -75,7 +75,7 @@ type Manifest struct {
 }
 
 // Checkpoint describes the Pebble checkpoint in a backup's files. A restore drops the checkpoint's versions that are
-// newer than Mark.
+// newer than Mark.Revision.
 type Checkpoint struct {
 	Mark       Mark      `json:"mark"`
 	Compacted  int64     `json:"compacted"`
@@ -114,9 +114,9 @@ func (m *Manifest) Checkpoint() Checkpoint {
 
 func (m *Manifest) steadyTime() time.Time { return cmp.Or(m.SteadyTime, m.Time) }
 
-// Point returns the moment of the backup.
+// Point returns the revision and time of the backup.
 func (m *Manifest) Point() Point {
-	// Truncate to milliseconds, because the times in segment names have that precision.
+	// Truncate to milliseconds, because the times in the names of [Segment] files have that precision.
 	return Point{m.Revision, cmp.Or(m.MemberTime, m.Time).Truncate(time.Millisecond)}
 }
 
@@ -134,7 +134,7 @@ type File struct {
 }
 
 const (
-	// firstGeneration is the generation of files written before the first backup exists. It sorts before all
+	// firstGeneration is the [File.Generation] of files written before the first backup exists. It sorts before all
 	// backup IDs.
 	firstGeneration = "0"
 	// generationSeparator precedes File.Generation in the name under which a file is stored in the repository.
@@ -176,7 +176,7 @@ func (s *Sum) UnmarshalText(text []byte) error {
 	return err
 }
 
-// Bytes returns the total size of the backup's files and increments.
+// Bytes returns the total size of the backup's checkpoint files and incremental changes.
 func (m *Manifest) Bytes() int64 { return sizeOf(m.Files) + sizeOf(m.Increments) }
 
 func sizeOf(files []File) (n int64) {
@@ -201,17 +201,18 @@ var ErrNeedsUpgrade = errors.New("use a newer pebbledash")
 func (m *Manifest) check() error {
 	switch {
 	case m.Format > extendedFormat:
-		return fmt.Errorf("it has format %d, but this binary supports only formats up to %d: %w", m.Format, extendedFormat, ErrNeedsUpgrade)
+		return fmt.Errorf("the manifest has format %d, but this binary supports only formats up to %d: %w",
+			m.Format, extendedFormat, ErrNeedsUpgrade)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("its fields contradict each other (format version %d, %d incremental backups)",
+		return fmt.Errorf("the manifest's fields contradict each other (format version %d, %d incremental backups)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
 		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match \"revision\"",
 			m.Line, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
-		return fmt.Errorf("it has an invalid revision (current %d, compacted %d)", m.Revision, m.Compacted)
+		return fmt.Errorf("the manifest has an invalid revision (current %d, compacted %d)", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
-		return errors.New("it has no files")
+		return errors.New("the manifest lists no files")
 	}
 	if _, err := route.Decode(m.Routes); err != nil {
 		return err
@@ -222,7 +223,7 @@ func (m *Manifest) check() error {
 			return err
 		}
 		if seen[f.Name] {
-			return fmt.Errorf("it lists file %q twice", f.Name)
+			return fmt.Errorf("the manifest lists file %q twice", f.Name)
 		}
 		seen[f.Name] = true
 	}

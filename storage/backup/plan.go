@@ -13,15 +13,16 @@ import (
 // are from the same cluster.
 const Latest = "latest"
 
-// Plan lists the backup and the segments that restore a cluster to a given [Point].
+// Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
 type Plan struct {
-	// Point is the moment to restore. Leases, users and roles are restored as the member saw them at Point.Time.
+	// Point is the revision and time to restore. Leases, users and roles are restored as the member saw them at
+	// Point.Time.
 	Point
 	Line   string
 	Backup *Manifest
 	// Segments are applied after the backup, and may overlap.
 	Segments []Segment
-	// Partial is true if the last segment is applied only in part, up to Revision.
+	// Partial is true if the last of Plan.Segments is applied only in part, up to Revision.
 	Partial bool
 }
 
@@ -144,7 +145,7 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 }
 
 // At returns the plan that restores the state as of at.Revision, or as of at.Time if the revision is 0. A restore by
-// time is accurate to about a second. lineName may be empty if only one Line covers the requested moment.
+// time is accurate to about a second. lineName may be empty if only one [Line] covers that revision or time.
 func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -174,8 +175,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 // lineAt returns a plan that restores the state at the given time or revision. The plan uses only files of l, which is
 // one unbroken sequence of revisions. lineAt returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Find the two consecutive steps (backups or segments) that enclose the moment. After a clock jump, several pairs
-	// may enclose at.Time. In that case, choose the pair with the shortest interval.
+	// Find the two consecutive steps (backups or segments) that enclose the requested point. After a clock jump,
+	// several pairs may enclose at.Time. In that case, choose the pair with the shortest interval.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -247,7 +248,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first segment that contains revision span.steps[i].Revision+1, or nil.
+// segmentAfter returns the first [Segment] that contains revision span.steps[i].Revision+1, or nil.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -282,7 +283,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	return p
 }
 
-// notCovered returns the error for a moment that cannot be restored. The error names the nearest restorable moments.
+// notCovered returns the error for a revision or time that cannot be restored. The error names the nearest restorable
+// points.
 func notCovered(lines []*Line, at Point) error {
 	compare := func(a, b Point) int {
 		if at.Revision != 0 {

@@ -13,7 +13,7 @@ import (
 type Pruned struct {
 	// Removed are the IDs of the removed backups.
 	Removed []string
-	// Files counts the removed files and segments, and Bytes is their total size.
+	// Files counts the removed backup files and [Segment] files, and Bytes is their total size.
 	Files int
 	Bytes int64
 }
@@ -147,7 +147,8 @@ func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// (c.orphans) are never needed: any future backup will be newer than all of them.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup whose later segments must be kept. No restore needs the segments before that backup.
+		// Find the oldest backup whose later changes must be kept. No restore needs the [Segment] files before that
+		// backup.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

@@ -278,7 +278,7 @@ func (r *Repository) put(ctx context.Context, name string) (Upload, error) {
 func (r *Repository) read(ctx context.Context, name string, limit int64) (content []byte, err error) {
 	err = r.get(ctx, name, func(in io.Reader) error {
 		if content, err = io.ReadAll(io.LimitReader(in, limit+1)); int64(len(content)) > limit {
-			err = fmt.Errorf("it is longer than %d bytes", limit)
+			err = fmt.Errorf("the file is longer than %d bytes", limit)
 		}
 		if err != nil {
 			return damagedError{fmt.Errorf("%s is damaged: %w", r.nameOf(name), err)}
@@ -323,7 +323,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error)
 	}
 	m, err := decodeManifest(content)
 	if err == nil && m.ID != id {
-		err = fmt.Errorf("it belongs to backup %q", m.ID)
+		err = fmt.Errorf("the manifest belongs to backup %q", m.ID)
 	}
 	if errors.Is(err, ErrNeedsUpgrade) {
 		// Report the backup as damaged, so that callers skip it and can still use the other backups.

@@ -267,7 +267,8 @@ func TestRefuses(t *testing.T) {
 	to, err := open(t, cfg).Create(t.Context())
 	require.NoError(t, err)
 	require.ErrorContains(t, to.Write(t.Context(), content{"x": "1"}.file("x"), strings.NewReader("2")), "damaged in transit")
-	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}), "it has no files")
+	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}),
+		"the manifest lists no files")
 	require.NoError(t, to.Close())
 	require.Empty(t, list(t, cfg))
 	require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, "REPOSITORY"), []byte(`{"format":3}`), 0o600))

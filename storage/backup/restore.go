@@ -98,7 +98,7 @@ type Restore struct {
 	// position identifies the revision that the restore has reached. Only its fields Revision and Sum are used.
 	position Mark
 	leases   *leaseSet
-	// state is the State of the last complete change set, or nil.
+	// state holds the leases, users, roles and alarms of the last complete change set, or is nil.
 	state *State
 	// leasesSum is the checksum of the restored leases. Run sets it only if Plan.Segments is not empty.
 	leasesSum uint32
@@ -257,13 +257,14 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 }
 
 const (
-	// readAhead is how many segments a restore reads concurrently. Each read from a bucket takes tens of milliseconds.
+	// readAhead is how many [Segment] files a restore reads concurrently. Each read from a bucket takes tens of
+	// milliseconds.
 	readAhead = 16
-	// readAheadBytes is the size of the largest segment that a restore reads in advance.
+	// readAheadBytes is the size of the largest [Segment] that a restore reads in advance.
 	readAheadBytes = 2 << 20
 )
 
-// eachSegment calls fn for the segments, in order.
+// eachSegment calls fn for each [Segment], in order.
 func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn func(int, *ChangesReader) error) error {
 	for first := 0; first < len(segments); first += readAhead {
 		some := segments[first:min(first+readAhead, len(segments))]

@@ -20,7 +20,7 @@ type leaseSet struct {
 	//     sorted by time, so their order can be wrong if the members' clocks differ.
 	//
 	// The map holds the leases that appeared in a change set or were removed from leaseSet.live. It is cleared before
-	// each increment is applied.
+	// each incremental backup is applied.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -44,8 +44,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
-// keeps returns the backups to keep, as a map by backup ID. A value of true means that the segments after the backup
-// must be kept too. False means that only the backup itself is kept.
+// keeps returns the backups to keep, as a map by backup ID. A value of true means that the [Segment] files after the
+// backup must be kept too. False means that only the backup itself is kept.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {

@@ -63,7 +63,7 @@ func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn fu
 	})
 }
 
-// advance applies the segments of p. The plan must start from the backup that r was restored from.
+// advance applies the changes in p.Segments. The plan must start from the backup that r was restored from.
 func (r *Restored) advance(ctx context.Context, p *Plan) error {
 	if err := r.restore.advance(ctx, r.routes, nil, p); err != nil {
 		return err

@@ -179,7 +179,8 @@ func (r *Repository) readSegment(ctx context.Context, s Segment, fn func(*Change
 func (r *Repository) decodeSegment(s Segment, stored io.Reader, fn func(*ChangesReader) error) error {
 	return r.decodeChanges(s.object(), stored, func(changes *ChangesReader) error {
 		if h := changes.Head; h.After.Revision != s.After || h.To.Revision != s.To || h.Gap {
-			return damagedError{fmt.Errorf("it contains the changes from revision %d to %d, but its name gives another range",
+			return damagedError{fmt.Errorf("the file contains the changes from revision %d to %d, "+
+				"but its name gives another range",
 				h.After.Revision, h.To.Revision)}
 		}
 		return fn(changes)

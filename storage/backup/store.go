@@ -42,7 +42,7 @@ type Upload interface {
 // repository is a directory, a ToPrune lock also conflicts with ToRead locks.
 type LockPurpose string
 
-// These are the purposes for which a repository can be locked. Adding a segment needs no lock.
+// These are the purposes for which a repository can be locked. Adding a [Segment] needs no lock.
 const (
 	ToRead   LockPurpose = "read"
 	ToCreate LockPurpose = "create"

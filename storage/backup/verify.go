@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Verified is the result of Verify for one backup and the segments that follow it.
+// Verified is the result of Verify for one backup and the [Segment] files that follow it.
 type Verified struct {
 	ID       string
 	Revision int64
@@ -24,7 +24,7 @@ type Verified struct {
 	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
 	// backup.
 	EqualsChanges bool
-	// Segments is the number of segments that were applied. Reached is the revision after the last segment.
+	// Segments is the number of [Segment] files that were applied. Reached is the revision after the last one.
 	Segments int
 	Reached  int64
 	// Damage describes each problem that was found.
@@ -38,13 +38,13 @@ type Verified struct {
 // backup, or at a [Hole] (a range of missing revisions).
 type Check struct {
 	Plan *Plan
-	// next is the backup that follows the segments of Check.Plan, or nil.
+	// next is the backup that follows Check.Plan.Segments, or nil.
 	next *Manifest
 	// hole is the range of missing revisions that follows the last revision of Check.Plan, or nil.
 	hole *Hole
 }
 
-// Checks returns a Check for each backup with one of the given IDs, grouped by Line.
+// Checks returns a Check for each backup with one of the given IDs, grouped by [Line].
 func (c *Catalog) Checks(ids []string) (checks []Check) {
 	for _, l := range c.Lines {
 		for _, span := range l.Spans() {
@@ -72,7 +72,7 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 // hashes. It calls onResult for each backup. Verify returns an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
 	// replayedHashes maps a backup's ID to its expected hash. The expected hash is computed by restoring the
-	// previous backup and applying the segments that follow it.
+	// previous backup and applying the stored changes that follow it.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup
@@ -116,8 +116,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether c's backup, or any of its segments, is no longer in the catalog. In a bucket, readers hold
-// no lock, so a Prune can run during verification.
+// wasPruned reports whether c's backup, or any of its [Segment] files, is no longer in the catalog. In a bucket,
+// readers hold no lock, so a Prune can run during verification.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {

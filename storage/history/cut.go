@@ -173,7 +173,7 @@ type replacedRow struct {
 	replacedBy int64
 }
 
-// userKey returns the client's key: the engine key without its slot prefix and version suffix.
+// userKey returns the client's key: the engine key without its [slot] prefix and version suffix.
 func (r *replacedRow) userKey() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
@@ -357,9 +357,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision at which to cut in order to free at least the given fraction of the bytes.
-// A cut deletes the versions that were replaced at or before that revision. cutRevision returns 0 if no known
-// revision frees enough, or if the cut would delete everything.
+// cutRevision returns the revision up to which to delete in order to free at least the given fraction of the bytes. The
+// deletion covers the versions that were replaced at or before that revision. cutRevision returns 0 if no known
+// revision frees enough, or if no version would remain.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

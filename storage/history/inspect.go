@@ -85,8 +85,8 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Veri
 	return v, err
 }
 
-// verifyTables reports rows whose first byte names no known table (see doc.go), and coverage intervals that overlap or
-// are adjacent.
+// verifyTables reports rows whose first byte names no known table (see doc.go), and intervals of revisions in
+// tableCoverage that overlap or are adjacent.
 func (st *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := st.db.NewIter(nil)
 	if err != nil {

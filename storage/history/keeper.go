@@ -11,7 +11,7 @@ import (
 
 // Keep makes the history receive the compacted versions of a group's store. From then on, [mvcc.Store.Scrub] copies
 // each version to the history before deleting it.
-// REQUIRES: no scrub has run yet.
+// REQUIRES: store.Scrub has not run yet.
 func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	st.stores = append(st.stores, store)
 	store.SetKeeper(&keeper{history: st, group: g, store: store})
@@ -27,10 +27,10 @@ type keeper struct {
 	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
 	// replaced at a revision in (from, to].
 	from, to int64
-	// covered lists the intervals of revisions for which earlier scrubs have already copied the replaced versions to
+	// covered lists the intervals of revisions for which [mvcc.Store.Scrub] has already copied the replaced versions to
 	// the history.
 	covered []Interval
-	// err is the first error of this round. Once it is set, the round copies no more versions to the history.
+	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
 	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
 	// before this revision may have been deleted without being copied to the history.
@@ -56,7 +56,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
 		// Versions that were replaced at or before revision k.store.Scrubbed() may be missing from the history. An
-		// earlier scrub may have deleted them without copying them, for example while the history was turned off.
+		// earlier call of [mvcc.Store.Scrub] may have deleted them without copying them, for example while the history
+		// was turned off.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)

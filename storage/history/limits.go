@@ -25,7 +25,8 @@ const Other = route.OtherName
 
 // class is a set of keys that share the same limits.
 type class struct {
-	// name is the resource's path below --etcd-prefix. It is "" for the default class, which uses Config.Limits.
+	// name is the resource's path below --etcd-prefix. It is "" for the keys without limits of their own, which use
+	// Config.Limits.
 	name string
 	Limits
 }
@@ -118,7 +119,7 @@ func (c *classes) classOf(key []byte, hint *int) int {
 	return c.pieces[*hint].class
 }
 
-// keeps reports whether the history keeps the versions of key, which belongs to the given class.
+// keeps reports whether the history keeps the versions of key, which belongs to the given [class].
 func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }

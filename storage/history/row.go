@@ -27,31 +27,32 @@ type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
 
-// begin returns the start of the slot.
+// begin returns the time at which the ten-minute period s starts.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the slot number. The user key
-// or the resource follows the prefix.
+// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot] number. The user
+// key or the resource follows the prefix.
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
 }
 
-// bounds returns the range of engine keys that holds the slot's versions.
+// bounds returns the range of engine keys that holds the versions of the ten-minute period s.
 func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the engine key that marks the start of key's versions in slot s. The result sorts before
-// all versions of key, and after all versions of smaller keys.
+// versionsKey returns the engine key that marks the start of key's versions in the ten-minute period s. The result
+// sorts before all versions of key, and after all versions of smaller keys.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }
 
 var errBadRow = errors.New("history: a stored version of a key is damaged")
 
-// splitRow decodes a row of tableVersions into a time slot and a version of a key. The version shares the row's memory.
+// splitRow decodes a row of tableVersions into a ten-minute [slot] and a version of a key. The version shares the row's
+// memory.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {
 	prefix, main, sub, err := engine.SplitVersion(key)
 	if err != nil || len(prefix) <= slotPrefixLen || prefix[0] != tableVersions || main <= 0 {

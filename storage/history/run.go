@@ -146,7 +146,7 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots adds slots to st.present. It is called before their versions are ingested.
+// addSlots adds ten-minute periods to st.present. It is called before their versions are ingested.
 func (st *Store) addSlots(more []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -125,7 +125,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 		return nil, err
 	}
 	now := st.cfg.Clock.Now()
-	// firstKept[i] is the first slot to keep for class i.
+	// firstKept[i] is the first ten-minute period to keep for the keys of st.classes.all[i].
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
 		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep nothing: start after the newest time slot.
@@ -150,7 +150,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// refreshSlots rereads which time slots have versions in the database, and caches the list in st.present.
+// refreshSlots rereads which ten-minute periods have versions in the database, and caches the list in st.present.
 func (st *Store) refreshSlots() error {
 	slots, err := st.slots()
 	if err != nil {
@@ -162,7 +162,7 @@ func (st *Store) refreshSlots() error {
 	return nil
 }
 
-// slots returns the time slots that contain at least one version, oldest first.
+// slots returns the ten-minute periods that contain at least one version, oldest first.
 func (st *Store) slots() (all []slot, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),

@@ -62,7 +62,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 }
 
 // addWritten adds to u the counts that are already stored in the usage row at key, if any. The row exists if an earlier
-// scrub ended at the same revision, which can happen after this member has received a snapshot.
+// round of [mvcc.Store.Scrub] ended at the same revision, which can happen after this member has received a snapshot.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
