@@ -64,7 +64,7 @@ type row struct {
 
 func newBook(p *plan) *book { return &book{peers: p.peers} }
 
-// add records a sample. Sheets and rows keep the order in which they are first added.
+// add records a sample. Tables and rows keep the order in which they are first added.
 func (b *book) add(s sheet, name string, peerIndex int, one sample) {
 	p := b.page(s)
 	j := slices.IndexFunc(p.rows, func(r *row) bool { return r.name == name })
@@ -75,7 +75,7 @@ func (b *book) add(s sheet, name string, peerIndex int, one sample) {
 	p.rows[j].samples[peerIndex] = append(p.rows[j].samples[peerIndex], one)
 }
 
-// page returns the page for sheet s, and creates the page if necessary.
+// page returns the table of results that s describes, and creates the table if necessary.
 func (b *book) page(s sheet) *page {
 	i := slices.IndexFunc(b.pages, func(p *page) bool { return p.name == s.name })
 	if i < 0 {
@@ -85,7 +85,7 @@ func (b *book) page(s sheet) *page {
 	return b.pages[i]
 }
 
-// write prints the sheets that have rows.
+// write prints the tables that have rows.
 func (b *book) write(w io.Writer) error {
 	for _, p := range b.pages {
 		if len(p.rows) == 0 {

@@ -145,7 +145,7 @@ func modeNames() string {
 
 var (
 	singleShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
-	// clusterShapes lists the numbers of connections and clients for a cluster. Each shape has either one connection or
+	// clusterShapes lists the numbers of connections and clients for a cluster. Each entry has either one connection or
 	// a multiple of three, so that the connections spread evenly over three members.
 	clusterShapes = []workload.Shape{
 		{Conns: 1, Clients: 1},

@@ -30,7 +30,8 @@ func newClient(c *cluster, l *ledger) *client {
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request, and records its duration in the ledger. If answer is not nil, the response is decoded into it.
+// do sends one request, and records its duration in the call statistics ([ledger]). If answer is not nil, the response
+// is decoded into it.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -26,7 +26,7 @@ const (
 
 	keyDigits = 8
 
-	// readFolder is the folder of the keys that Prepare puts.
+	// readFolder is the path segment that identifies the keys that Prepare puts.
 	readFolder = "read"
 )
 

@@ -187,7 +187,8 @@ func (s Shape) String() string {
 	return text
 }
 
-// ParseShapes parses a comma-separated list of shapes. Each has the form conns/clients or conns/clients@leader.
+// ParseShapes parses a comma-separated list of connection and client counts. Each has the form conns/clients or
+// conns/clients@leader.
 func ParseShapes(text string) ([]Shape, error) {
 	var shapes []Shape
 	for one := range strings.SplitSeq(text, ",") {
@@ -196,7 +197,7 @@ func ParseShapes(text string) ([]Shape, error) {
 		s.Leader = leader
 		if n, err := fmt.Sscanf(counts, "%d/%d", &s.Conns, &s.Clients); n != 2 || err != nil || s.String() != one ||
 			s.Conns < 1 || s.Clients < s.Conns {
-			return nil, fmt.Errorf("invalid shape %q: want conns/clients, with at least one connection and at least as "+
+			return nil, fmt.Errorf("invalid counts %q: want conns/clients, with at least one connection and at least as "+
 				"many clients as connections", one)
 		}
 		shapes = append(shapes, s)

@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a pending connection is safe from eviction, provided that it has sent data.
+// gracePeriod is how long a connection whose protocol is not known yet is safe from eviction, provided that it has sent
+// data.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
@@ -34,7 +35,7 @@ type Limiter struct {
 	// mu guards the fields below, and also Slot.place and Slot.released. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
-	// pending holds the pending *Slots, oldest first.
+	// pending holds the *Slot of each connection whose protocol is not known yet, oldest first.
 	pending list.List
 	hosts   map[netip.Addr]*host
 	closed  bool
@@ -122,8 +123,8 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 // share returns three quarters of the connection limit n. One client address may use at most that many connections.
 func share(n int) int { return n - n/4 }
 
-// victimLocked chooses a pending connection to evict. It returns nil if none may be evicted. If from is not nil, it
-// considers only that host's connections.
+// victimLocked chooses a connection to evict, among those whose protocol is not known yet. It returns nil if none may
+// be evicted. If from is not nil, it considers only that host's connections.
 func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
 	for p := l.pending.Front(); p != nil; p = p.Next() {
@@ -181,7 +182,7 @@ func (s *Slot) releaseLocked() {
 	}
 }
 
-// Close refuses all further connections, and closes the pending ones.
+// Close refuses all further connections, and closes those whose protocol is not known yet.
 func (l *Limiter) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -198,7 +199,7 @@ func (l *Limiter) NumOpen() int {
 	return l.open
 }
 
-// NumPending returns the number of pending connections.
+// NumPending returns the number of connections whose protocol is not known yet.
 func (l *Limiter) NumPending() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,7 +209,7 @@ func (l *Limiter) NumPending() int {
 // Refused returns the number of refused connections.
 func (l *Limiter) Refused() int64 { return l.refused.Load() }
 
-// Dropped returns the number of pending connections that were evicted.
+// Dropped returns the number of connections that were evicted before their protocol was known.
 func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 
 // networkBits is the length of an IPv6 network prefix. One client may own a whole network, so all addresses in a

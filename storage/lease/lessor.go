@@ -23,8 +23,8 @@ var (
 	ErrExists = errors.New("lease already exists")
 	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that this Lessor is not the primary, and so cannot serve the request. The request had no
-	// effect, and may be sent to the new primary.
+	// ErrNotPrimary means that this Lessor is not the primary (the core group's leader), and so cannot serve the
+	// request. The request had no effect, and may be sent to the new primary.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
@@ -91,7 +91,8 @@ type Lessor struct {
 	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
 	paused bool
 	leases map[int64]*lease
-	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
+	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary (the
+	// core group's leader).
 	queues [numQueues]queue
 	// revoking counts the leases that Expired has returned and that are not revoked yet.
 	revoking int
@@ -200,7 +201,7 @@ func (le *Lessor) Revoked(id int64) {
 }
 
 // Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the lease's checkpoint. The current
-// expiry does not change; only the next primary uses the checkpoint.
+// expiry does not change; the checkpoint sets it only when [Lessor.Promote] or [Lessor.Pause] restarts the countdown.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -210,9 +211,10 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary, and restarts the countdown of every lease. A lease gets the time that it had
-// left at its last checkpoint, or its full TTL if it has no checkpoint. Promote adds extension to that time. If leases
-// would then expire faster than MaxExpiriesPerSecond, Promote delays some of them further.
+// Promote makes this member the primary, on which leases expire, and restarts the countdown of every lease. A lease
+// gets the time that it had left at its last checkpoint, or its full TTL if it has no checkpoint. Promote adds
+// extension to that time. If leases would then expire faster than MaxExpiriesPerSecond, Promote delays some of them
+// further.
 //
 // REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be
 // applied after Promote.
@@ -268,8 +270,8 @@ func (le *Lessor) promoteLocked(extension time.Duration) {
 	le.kickLocked()
 }
 
-// Demote ends this member's role as the primary. Leases no longer expire here, and waiting renewals
-// get ErrNotPrimary.
+// Demote ends this member's role as the primary (see [Lessor.Promote]). Leases no longer expire here, and waiting
+// renewals get ErrNotPrimary.
 func (le *Lessor) Demote() {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -319,8 +321,8 @@ func (le *Lessor) Len() int {
 	return len(le.leases)
 }
 
-// Leases returns the IDs of all leases. On the primary they are sorted by expiry, as in etcd. On other members they
-// are sorted by ID.
+// Leases returns the IDs of all leases. On the primary (the core group's leader) they are sorted by expiry, as in etcd.
+// On other members they are sorted by ID.
 func (le *Lessor) Leases() []int64 {
 	le.mu.RLock()
 	all := le.entriesLocked(func(l *lease) time.Duration { return l.due[byExpiry] })

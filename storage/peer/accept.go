@@ -149,8 +149,8 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads the greeting of a stream, and reports whether the member may connect. If not, admit sends the refusal. It
-// returns an error if the stream breaks or the greeting is malformed.
+// admit reads a stream's handshake message, and reports whether the member may connect. If not, admit sends the
+// refusal. It returns an error if the stream breaks or that message is malformed.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.Dial.Timeout)
@@ -206,7 +206,7 @@ type inbound struct {
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// batch collects the calls in the frame that is being read. Only the reader goroutine uses it.
+	// batch collects the calls in the gRPC message that is being read. Only the reader goroutine uses it.
 	batch []*Incoming
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -294,7 +294,7 @@ func (t *Transport) unregisterInbound(in *inbound) {
 	}
 }
 
-// handleRecord handles a record from the other member.
+// handleRecord handles a [record] from the other member.
 func (s *inbound) handleRecord(r *record) error {
 	h := s.t.cfg.Handler
 	switch r.kind {
@@ -341,7 +341,7 @@ func (s *inbound) begin(r *record) error {
 	return nil
 }
 
-// dispatchBatch passes the calls that arrived in one frame to Config.HandleBatch.
+// dispatchBatch passes the calls that arrived in one gRPC message to Config.HandleBatch.
 func (s *inbound) dispatchBatch() {
 	if len(s.batch) > 0 {
 		s.t.cfg.HandleBatch(s.member, s.batch)
@@ -365,7 +365,8 @@ func (c *Incoming) handle() {
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer builds the record that carries the handler's reply or error to the caller. It also cancels the call's context.
+// answer builds the [record] that carries the handler's reply or error to the caller. It also cancels the call's
+// context.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {

@@ -53,7 +53,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	return decodeAnswer(m.take())
 }
 
-// waitConnected waits until the link is connected, for at most the dial timeout.
+// waitConnected waits until the [link] is connected, for at most the dial timeout.
 func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -112,8 +112,8 @@ func (p *peer) callBack() {
 	})
 }
 
-// dialedCallback is a stream that this member has dialed at another member's request. The greeting on the stream must
-// come from the member that made the request.
+// dialedCallback is a stream that this member has dialed at another member's request. The handshake message on the
+// stream must come from the member that made the request.
 type dialedCallback struct {
 	stream
 	member uint64

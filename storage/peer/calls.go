@@ -17,7 +17,7 @@ type pendingCall struct {
 	// method is the call's method. It is set before the call is added to the callTable.
 	method byte
 
-	// sent is set once the writer has taken the call from the queue. outbox.mu guards it.
+	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
 	// withdrawn is set if the caller gave up while the call was still queued. The call is then not sent. outbox.mu
 	// guards it.
@@ -34,17 +34,17 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	return finished
 }
 
-// callTable assigns IDs to the calls of a connection. An ID consists of a slot number and the slot's use count. The
-// count keeps a late reply from matching a newer call in the same slot.
+// callTable assigns IDs to the calls of a connection. An ID consists of an index into callTable.slots and that slot's
+// use count. The count keeps a late reply from matching a newer call in the same slot.
 type callTable struct {
-	// max limits the number of concurrent calls. It is at most 1 << slotBits, so that a slot number fits in a call's
-	// ID.
+	// max limits the number of concurrent calls. It is at most 1 << slotBits, so that an index into callTable.slots
+	// fits in a call's ID.
 	max int
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
 	slots []callSlot
-	// free is a stack of unused slots, so the table grows only to the peak number of calls.
+	// free is a stack of the unused indexes of callTable.slots, so the table grows only to the peak number of calls.
 	free   []uint32
 	closed bool
 }
@@ -112,7 +112,7 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 
 // close fails all pending calls. It returns those that are asynchronous.
 //
-// REQUIRES: the outbox is closed, so that the outbox cannot mark any more calls as sent.
+// REQUIRES: the send queue ([outbox]) is closed, so that it cannot mark any more calls as sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -213,7 +213,7 @@ func (s *outbound) abandon(matches func(method byte) bool) {
 	s.t.answered(finished)
 }
 
-// notSent converts an error of the outbox or the call table to ErrBusy or ErrNotSent.
+// notSent converts an error of the send queue or the [callTable] to ErrBusy or ErrNotSent.
 func notSent(err error) error {
 	if err == errFull { //nolint:errorlint // errFull is never wrapped.
 		return ErrBusy

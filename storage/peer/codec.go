@@ -44,7 +44,7 @@ func (codec) Name() string { return "pebbledash-peer" }
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*message)
 	if !ok {
-		return nil, fmt.Errorf("peer: %T is not a message", v)
+		return nil, fmt.Errorf("peer: the codec cannot encode type %T", v)
 	}
 	return m.buffers, nil
 }
@@ -54,7 +54,7 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {
-		return fmt.Errorf("peer: %T is not a message", v)
+		return fmt.Errorf("peer: the codec cannot decode into type %T", v)
 	}
 	data.Ref()
 	m.buffers = append(m.buffers[:0], data...)

@@ -49,7 +49,7 @@ type DialConfig struct {
 	TLS func() *tls.Config
 	// Addr is the source address of TCP connections. If it is zero, the system chooses one.
 	Addr netip.Addr
-	// Timeout limits the time to connect to one URL and exchange greetings. The default is 2 s.
+	// Timeout limits the time to connect to one URL and complete the handshake. The default is 2 s.
 	Timeout time.Duration
 }
 
@@ -60,7 +60,7 @@ func (c DialConfig) canReach(host string) bool {
 	return c.Addr.IsValid() && (err != nil || to.Unmap().Is4() == c.Addr.Unmap().Is4())
 }
 
-// dialer opens links.
+// dialer opens connections to other members.
 type dialer struct {
 	cfg     DialConfig
 	clock   clock.Clock
@@ -83,7 +83,7 @@ type link struct {
 	cc *grpc.ClientConn
 	// cancel ends the stream.
 	cancel context.CancelFunc
-	// conn is the raw connection below TLS, or nil before the link has connected.
+	// conn is the raw connection below TLS, or nil before the first dial has succeeded.
 	conn atomic.Pointer[meter]
 	// refused is set if nothing listens at the address.
 	refused atomic.Bool
@@ -105,7 +105,7 @@ func (m *meter) Read(b []byte) (int, error) {
 
 func isSecure(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "unixs" }
 
-// open returns a link to a URL. The link connects on first use.
+// open returns a [link] to a URL. The link connects on first use.
 func (d *dialer) open(rawURL string) (*link, error) {
 	u, err := url.Parse(rawURL)
 	if err != nil {
@@ -172,7 +172,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(0),
-		// Without a backoff, gRPC would redial in a tight loop until the link is closed.
+		// Without a backoff, gRPC would redial in a tight loop until the client connection is closed.
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d.cfg.Timeout}),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),
@@ -205,8 +205,8 @@ func (l *link) close() {
 	_ = l.cc.Close()
 }
 
-// greet opens a link and a stream, and exchanges greetings, all within the dial timeout. Closing
-// the link ends the stream.
+// greet opens a [link] and a stream, and performs the handshake, all within the dial timeout. Closing the link ends the
+// stream.
 func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link, grpc.ClientStream, error) {
 	l, err := d.open(url)
 	if err != nil {
@@ -250,7 +250,7 @@ type unreachableError struct{ error }
 
 func (e *unreachableError) Unwrap() error { return e.error }
 
-// watch sends pings to the other side, and cuts the connection after several ping intervals of silence.
+// watch sends pings to the other side, and closes the connection after several ping intervals of silence.
 func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)

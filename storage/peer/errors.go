@@ -92,7 +92,7 @@ func (f failure) err() error {
 	}
 }
 
-// record returns f as the answer to the call with the given ID.
+// record returns f as the [record] that answers the call with the given ID.
 func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }

@@ -15,7 +15,7 @@ const (
 	// MaxPayloadBytes limits the size of a raft message, a call, a reply, or one chunk of a
 	// snapshot.
 	MaxPayloadBytes = 64 << 20
-	// MaxNoticeBytes bounds a notice.
+	// MaxNoticeBytes bounds the payload of [Transport.Notify].
 	MaxNoticeBytes = 1 << 20
 	// maxFrameBytes bounds a frame, unless one payload alone is larger.
 	maxFrameBytes = 1 << 20
@@ -40,10 +40,10 @@ const (
 	recordCallBack = 7
 )
 
-// record is one item of a frame.
+// record is one item of a frame, such as a raft message, a call or a reply. A frame is one gRPC message.
 type record struct {
 	kind byte
-	// method is the method of a call. In a failure, it is the error class.
+	// method is the method of a call. In a recordFailure, it is the type of the error (failure.class).
 	method byte
 	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte

@@ -46,7 +46,7 @@ func (h hello) encode() []byte {
 }
 
 func decodeHello(b []byte) (hello, error) {
-	// Refuse a greeting that is too short, but accept extra bytes: a newer version may have appended fields.
+	// Refuse a handshake message that is too short, but accept extra bytes: a newer version may have appended fields.
 	if len(b) < helloBytes {
 		return hello{}, fmt.Errorf("%w: the handshake message is too short (%d bytes)", ErrProtocol, len(b))
 	}
@@ -64,7 +64,7 @@ func decodeHello(b []byte) (hello, error) {
 	}, nil
 }
 
-// check returns the reason to refuse a greeting, or nil.
+// check returns the reason to refuse the handshake message h, or nil.
 func (h hello) check(cluster, member uint64) *failure {
 	refuse := func(class byte, format string, args ...any) *failure {
 		return &failure{class: class, message: fmt.Sprintf(format, args...)}
@@ -86,7 +86,7 @@ func (h hello) check(cluster, member uint64) *failure {
 	}
 }
 
-// welcome returns the answer to an accepted greeting.
+// welcome returns the answer to an accepted handshake message.
 func (h hello) welcome() []byte {
 	b := make([]byte, 0, welcomeBytes)
 	b = append(b, classNone, min(version, h.newest))
@@ -94,7 +94,7 @@ func (h hello) welcome() []byte {
 	return binary.BigEndian.AppendUint64(b, h.to)
 }
 
-// handshake sends the greeting, and checks the answer.
+// handshake sends h as the stream's first message, and checks the answer.
 func (h hello) handshake(s stream) error {
 	if err := s.SendMsg(outgoing(h.encode())); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (h hello) handshake(s stream) error {
 	return h.checkAnswer(m.take())
 }
 
-// checkAnswer returns an error if the other side refused the greeting, or is not the expected member.
+// checkAnswer returns an error if the other side refused the handshake, or is not the expected member.
 func (h hello) checkAnswer(b []byte) error {
 	b, err := decodeAnswer(b)
 	if err != nil {

@@ -14,9 +14,10 @@ type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
-	// timer fires when lazy records (see outbox.push) have waited for lazyDelay. Only the writer receives from it.
+	// timer fires when records that can be delayed (see outbox.push) have waited for lazyDelay. Only the writer
+	// goroutine receives from it.
 	timer clock.Timer
-	// wake wakes the idle writer. It has a buffer of one.
+	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
 
 	// The total size and the number of the queued records. Both are written under mu.
@@ -36,7 +37,7 @@ type outbox struct {
 	// newerNotice holds the latest [Transport.Notify] payload that arrived while noticePinned kept it from replacing
 	// nextNotice.
 	newerNotice notice
-	// noticePinned keeps a new notice from replacing nextNotice. A notice is sent only after all records that were
+	// noticePinned keeps a new [notice] from replacing nextNotice. A notice is sent only after all records that were
 	// queued before it, so each replacement moves it to the back of the queue. Without pinning, a busy connection might
 	// never send a notice.
 	//
@@ -71,7 +72,7 @@ func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock
 }
 
 // push queues r, or returns errFull or errClosed. If lazy is set, sending r may be delayed by up to lazyDelay, so that
-// r can share a frame with later records.
+// r can share a gRPC message with later records.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -143,7 +144,7 @@ func (o *outbox) pushLocked(r record, size int64) {
 	o.bytes.Add(size)
 }
 
-// unlockAndWake releases mu and wakes the writer.
+// unlockAndWake releases mu and wakes the writer goroutine.
 func (o *outbox) unlockAndWake() {
 	wake := o.idle
 	o.urgent, o.idle = true, false
@@ -174,7 +175,7 @@ func (o *outbox) notify(payload []byte) error {
 	return nil
 }
 
-// withdraw makes the writer skip a call. It returns false if the writer has already taken the call.
+// withdraw makes the writer goroutine skip a call. It returns false if the writer has already taken the call.
 func (o *outbox) withdraw(c *pendingCall) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -210,7 +211,7 @@ func (o *outbox) wait() bool {
 	}
 }
 
-// take appends the records of the next frame to batch. It may append nothing.
+// take appends the records of the next gRPC message to batch. It may append nothing.
 func (o *outbox) take(batch []record) []record {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -36,7 +36,7 @@ type peer struct {
 	// session is the current connection, or nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
 
-	// mu guards the fields below. The outbox's lock may be taken while it is held.
+	// mu guards the fields below. The send queue's lock (outbox.mu) may be taken while it is held.
 	mu   sync.Mutex
 	urls []string
 	// notice holds the newest [Transport.Notify] payload that could not be sent. It is sent on the next connection.
@@ -54,8 +54,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers collects the asynchronous calls that are answered in the current frame. Only the reader goroutine uses
-	// it.
+	// answers collects the asynchronous calls that are answered in the gRPC message that is being read. Only the reader
+	// goroutine uses it.
 	answers []*AsyncCall
 }
 
@@ -204,8 +204,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect dials each of the peer's URLs. If none works, it asks the peer to call back. It returns nil if all attempts
-// fail. In that case allRefused reports whether every URL refused the connection.
+// connect dials each of the peer's URLs. If none works, it asks the peer to dial this member. It returns nil if all
+// attempts fail. In that case allRefused reports whether every URL refused the connection.
 func (p *peer) connect() (s *outbound, allRefused bool) {
 	urls := p.routes()
 	allRefused = len(urls) > 0
@@ -349,7 +349,7 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// handleRecord handles a record that the other member has sent on an outbound connection.
+// handleRecord handles a [record] that the other member has sent on an outbound connection.
 func (p *peer) handleRecord(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:

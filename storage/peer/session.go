@@ -16,7 +16,7 @@ type stream interface {
 	RecvMsg(m any) error
 }
 
-// session is one end of a connection that carries frames.
+// session is one end of a connection that carries frames: gRPC messages that each hold a batch of [record] values.
 type session struct {
 	t *Transport
 	// member is the ID of the member at the other end.
@@ -37,7 +37,7 @@ func (s *session) write(taken func(batch []record)) {
 		frame message
 	)
 	for s.out.wait() {
-		// Yield, so that other goroutines can add their records to this frame.
+		// Yield, so that other goroutines can add their records to this gRPC message.
 		runtime.Gosched()
 		batch = s.out.take(batch[:0])
 		if len(batch) == 0 {
@@ -50,7 +50,7 @@ func (s *session) write(taken func(batch []record)) {
 		clear(batch)
 		s.sent.Add(float64(frame.buffers.Len()))
 		if err := s.stream.SendMsg(&frame); err != nil {
-			// Do not report err here: the session's reader reports why the stream failed.
+			// Do not report err here: the connection's reader goroutine reports why the stream failed.
 			s.cut()
 			return
 		}

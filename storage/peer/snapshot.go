@@ -64,7 +64,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	defer helpers.Wait()
 	defer l.cut()
 	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
-	// The receiver may answer before all chunks are sent. In that case, cut the connection to stop the sender.
+	// The receiver may answer before all chunks are sent. In that case, close the connection to stop the sender.
 	answered := make(chan error, 1)
 	helpers.Go(func() {
 		defer l.cut()

@@ -67,8 +67,8 @@ type Config struct {
 	// (see FirstState). It is not called if the description is empty. If it returns an error, the member is refused
 	// with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, receives all calls of a frame together. It must not block, and is not called concurrently
-	// for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
+	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
+	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
@@ -91,7 +91,8 @@ type Config struct {
 	// PingInterval. The dialing side closes a connection once it has been silent for MaxSilence plus one or two
 	// ping intervals.
 	MaxSilence time.Duration
-	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share its frame.
+	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share a gRPC message with
+	// it.
 	LazyDelay time.Duration
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
@@ -153,7 +154,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// silentPings returns how many consecutive ping intervals a connection can go without input before it is cut.
+// silentPings returns how many consecutive ping intervals a connection can go without input before it is closed.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
 
 func setDefault[T comparable](field *T, value T) {
@@ -334,7 +335,7 @@ func (t *Transport) inbound(id uint64) *inbound {
 }
 
 // Send queues a raft message without blocking, or drops the message if it cannot be queued. A lazy message may wait
-// briefly to share a frame with others. The payload must not be modified afterwards.
+// briefly to share a gRPC message with others. The payload must not be modified afterwards.
 func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	p := t.peer(to)
 	if p == nil {

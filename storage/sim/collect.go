@@ -11,7 +11,7 @@ import (
 )
 
 // Collect runs a streamed read of r, and assembles the streamed keys into one result. It returns an error if the result
-// does not match the Extent that the stream announced.
+// does not match the totals that the stream announced ([evaluate.Extent]).
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue

@@ -87,11 +87,11 @@ type History struct {
 	Tally     Tally
 
 	rng *rand.Rand
-	// trace holds a description of the most recent steps.
+	// trace holds a description of the most recent requests and extra actions.
 	trace []string
 }
 
-// traceLines is the number of steps that a failure prints.
+// traceLines is the number of entries of History.trace that a failure prints.
 const traceLines = 40
 
 // NewHistory returns a [History], a random test of target against the model, with the default settings.

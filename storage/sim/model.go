@@ -181,8 +181,8 @@ type step struct {
 }
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
-	// First evaluate all compares, including nested ones, and validate all steps. This must use the state from before
-	// the txn.
+	// First evaluate all compares, including nested ones, and validate the ops that they select. This must use the
+	// state from before the txn.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err
@@ -357,7 +357,7 @@ func (m *Model) put(op *evaluate.Put) (evaluate.Result, error) {
 			res.PrevKVs = []*mvccpb.KeyValue{old}
 		}
 	case op.IgnoreValue || op.IgnoreLease:
-		// An earlier step deleted the key.
+		// An earlier op of the txn deleted the key.
 		return evaluate.Result{}, evaluate.ErrKeyNotFound
 	}
 	m.write(change{kv: kv})

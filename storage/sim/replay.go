@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A Call is a request and its response in a concurrent history.
+// A Call is a request and its response in a test with concurrent callers.
 type Call struct {
-	// Worker is the worker that made the call. The calls of one worker do not overlap.
+	// Worker identifies the concurrent caller that made the call. The calls of one worker do not overlap.
 	Worker int
 	Op     evaluate.Op
 	Result evaluate.Result

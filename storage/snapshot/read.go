@@ -77,7 +77,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	}
 	size = info.Size()
 	if !info.Mode().IsRegular() || size == 0 {
-		return 0, false, fmt.Errorf("%s: %w: it is empty, or not a regular file", path, ErrDamaged)
+		return 0, false, fmt.Errorf("%s: %w: the file is empty, or not a regular file", path, ErrDamaged)
 	}
 	if !hasHash(size) || skip {
 		return size, hasHash(size), nil
@@ -102,7 +102,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 func openPages(path string, size int64) (f *File, err error) {
 	err = guard(path, func() error {
 		if size < 4*bolt.PageSize {
-			return fmt.Errorf("it has only %d bytes", size)
+			return fmt.Errorf("the file has only %d bytes", size)
 		}
 		db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Nanosecond})
 		if err != nil {
@@ -112,7 +112,7 @@ func openPages(path string, size int64) (f *File, err error) {
 		enableReadahead(db, size)
 		return f.view(func(tx *bbolt.Tx) error {
 			if tx.Bucket([]byte(bucketKey)) == nil {
-				return fmt.Errorf("it has no bucket %q", bucketKey)
+				return fmt.Errorf("the file has no bucket %q", bucketKey)
 			}
 			return nil
 		})
