@@ -27,7 +27,7 @@ func MaxAnswer(ctx context.Context) int {
 
 type repeatKey struct{}
 
-// WithRepeat returns a context that marks a read as a retry. Caches check the mark, so that they do not count two
+// WithRepeat returns a context that marks a read as a retry. Caches check [IsRepeat], so that they do not count two
 // misses for one request.
 func WithRepeat(ctx context.Context) context.Context {
 	return context.WithValue(ctx, repeatKey{}, true)

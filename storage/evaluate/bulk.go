@@ -262,9 +262,9 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount stores in c the number of keys to delete, without scanning them all. It takes the count from an earlier
-// attempt of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be updated, ok
-// is false and the caller must count the keys again.
+// recount stores in c the number of keys that a bulk delete removes, without scanning them all. It takes the count from
+// an earlier attempt of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be
+// updated, ok is false and the caller must count the keys again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

@@ -47,8 +47,8 @@ type Config struct {
 	// NB: a compaction takes effect some time after its log entry is applied, but Compacted must report it at once.
 	// Otherwise the evaluator could accept a second compaction at a lower revision, which no replica could apply.
 	Compacted func() int64
-	// Mirroring reports whether the cluster is mirroring another cluster, according to the applied state. Ordinary
-	// writes are refused during mirroring.
+	// Mirroring reports whether a migration from another cluster is running, according to the applied state. Ordinary
+	// writes are refused during a migration.
 	Mirroring func() bool
 	// Limits returns the bounds on how much one request may change. It is called at the start of each log entry, and of
 	// each batch of a MultiGroup.
@@ -185,7 +185,7 @@ func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	return nil
 }
 
-// mayRevoke implements scope.
+// mayRevoke implements [scope].
 func (e *Evaluator) mayRevoke(id int64) error {
 	if len(e.cfg.Leases.Groups(id)) > 0 {
 		return ErrMultiGroup
@@ -193,7 +193,7 @@ func (e *Evaluator) mayRevoke(id int64) error {
 	return nil
 }
 
-// change implements scope.
+// change implements [scope].
 func (e *Evaluator) change(c *change) {
 	if e.main == 0 && e.cfg.Time != nil {
 		e.recordTime()
@@ -218,7 +218,7 @@ func (e *Evaluator) recordTime() {
 	}
 }
 
-// grow implements scope. It reserves space in the buffer of encoded effects.
+// grow implements [scope]. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
 // advanceRevision implements [scope]. It must never be called, and panics. Only a migration's [Mirror] request skips
@@ -227,12 +227,12 @@ func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
 
-// core implements scope.
+// core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements scope. It does nothing, because there are no groups to detach from the lease. An Evaluator revokes
-// a lease only if no group other than core may attach keys to it (see mayRevoke).
+// revoked implements [scope]. It does nothing, because there are no groups to detach from the lease. An Evaluator
+// revokes a lease only if no group other than core may attach keys to it (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
-// mayHoldLeaseKeys implements scope. An Evaluator assumes that a group might hold keys of any lease.
+// mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.
 func (e *Evaluator) mayHoldLeaseKeys(int64, mvcc.GroupID) bool { return true }

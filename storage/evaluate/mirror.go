@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	// ErrMirroring is returned for a write while the cluster mirrors another cluster.
+	// ErrMirroring is returned for a write during a migration from another cluster.
 	ErrMirroring = errors.New("evaluate: writes are refused during a migration from another cluster")
 	// ErrNotMirroring is returned for a Mirror while no migration is running.
 	ErrNotMirroring = errors.New("evaluate: no migration is running")

@@ -27,14 +27,14 @@ type MultiGroup struct {
 	joined map[int64][]mvcc.GroupID
 }
 
-// groupBuilder collects the effects of a batch on one group.
+// groupBuilder collects the effects of a batch of multi-group requests on one group.
 type groupBuilder struct {
 	group     mvcc.GroupID
 	effects   *mvcc.Effects
 	revisions []int64
 }
 
-// GroupEffects holds the effects of a batch on one group.
+// GroupEffects holds the effects of a batch of multi-group requests on one group.
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
@@ -97,7 +97,7 @@ func (m *MultiGroup) Seal() []GroupEffects {
 	return out
 }
 
-// mayAttach implements scope.
+// mayAttach implements [scope].
 func (m *MultiGroup) mayAttach(id int64, _ []byte) error {
 	if !m.leaseExists(id) {
 		return lease.ErrNotFound
@@ -105,7 +105,7 @@ func (m *MultiGroup) mayAttach(id int64, _ []byte) error {
 	return nil
 }
 
-// mayRevoke implements scope.
+// mayRevoke implements [scope].
 func (m *MultiGroup) mayRevoke(int64) error { return nil }
 
 func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
@@ -122,7 +122,7 @@ func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
 // core returns the buffer for the core group's effects. It implements [scope].
 func (m *MultiGroup) core() *mvcc.Effects { return m.of(mvcc.CoreGroup).effects }
 
-// change implements scope.
+// change implements [scope].
 func (m *MultiGroup) change(ch *change) {
 	p := m.of(m.router.Of(ch.key))
 	m.setRevision(p, ch.main)
@@ -132,7 +132,7 @@ func (m *MultiGroup) change(ch *change) {
 	}
 }
 
-// grow implements scope. It does nothing: each group encodes its changes in its own buffer, and it is not yet known
+// grow implements [scope]. It does nothing: each group encodes its changes in its own buffer, and it is not yet known
 // which buffers need the space.
 func (m *MultiGroup) grow(int) {}
 
@@ -150,7 +150,8 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// advanceRevision implements scope. It records an empty revision, one that changes no key, in the core group's effects.
+// advanceRevision implements [scope]. It records an empty revision, one that changes no key, in the core group's
+// effects.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
 // join records in the core group that group g may hold keys of the given lease. It does nothing if that is already
@@ -164,12 +165,12 @@ func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
 	m.core().LeaseJoin(id, g)
 }
 
-// mayHoldLeaseKeys implements scope.
+// mayHoldLeaseKeys implements [scope].
 func (m *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(m.Groups(id), g)
 }
 
-// revoked implements scope. It records in the core group that no group has keys attached to the lease any more.
+// revoked implements [scope]. It records in the core group that no group has keys attached to the lease any more.
 func (m *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(m.Groups(id))) {
 		m.core().LeaseLeave(id, g)

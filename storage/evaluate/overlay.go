@@ -17,7 +17,7 @@ type version struct {
 	head    mvcc.Head
 	value   []byte
 	deleted bool
-	// entry is the number of the entry that writes this version.
+	// entry identifies the log entry that writes this version. It is not a raft index (see stage.lastEntry).
 	entry uint64
 }
 

@@ -39,7 +39,8 @@ func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
 }
 func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
 
-// viewAt returns a view at rev, or at head if rev is not positive. It runs its checks in etcd's order.
+// viewAt returns a view at rev, or at the current revision head if rev is not positive. It runs its checks in etcd's
+// order.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	switch {
 	case rev > head:
@@ -50,7 +51,8 @@ func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	return revisionView{state, rev}, nil
 }
 
-// Read answers a Range at r.Revision, which defaults to head. The Result always reports head as its revision.
+// Read answers a Range at r.Revision, which defaults to head, the current revision. The Result always reports head as
+// its revision.
 //
 // REQUIRES: head is visible to clients, and every group that r touches has applied all changes up to head.
 func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {

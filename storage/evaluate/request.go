@@ -51,12 +51,12 @@ type request struct {
 	// are the lease grants of a Mirror request.
 	beforeChanges []func(*mvcc.Effects)
 	// afterChanges holds functions that write the effects that must follow the key changes. These effects concern
-	// leases, compaction and records.
+	// leases, compaction and internal tables (see [Records]).
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
-	// table names the table of records that the request changes, if any.
+	// table names the internal table that the request changes, if any (see [Records]).
 	table string
 	// version is the new table version of request.table, a table of cluster data such as users or alarms.
 	version int64

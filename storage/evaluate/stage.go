@@ -55,7 +55,7 @@ type scope interface {
 	// core returns the buffer for the core group's effects: the encoded changes to leases, to the compacted revision
 	// and to internal tables (see [Records]).
 	core() *mvcc.Effects
-	// revoked is called after a lease's revocation has been encoded, so that the scope can record that no group has
+	// revoked is called after a lease's revocation has been encoded, so that the [scope] can record that no group has
 	// keys of that lease any more.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
@@ -77,7 +77,7 @@ type stage struct {
 	// yielding is set during a call of Config.Meanwhile.
 	yielding bool
 	scope    scope
-	// limits applies to the requests of the entry being built.
+	// limits bounds the changes of each request of the entry being built.
 	limits Limits
 
 	overlay overlay
@@ -194,7 +194,7 @@ func (s *stage) leaseExists(id int64) bool {
 // changes evaluated so far are committed.
 //
 // REQUIRES: for an [Evaluator], op touches only that Evaluator's group (see Needs). For a [MultiGroup], the caller has
-// put every group that op touches on hold.
+// stopped every group that op touches from evaluating other requests.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,

@@ -158,8 +158,8 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes limits the size of a batch. Raft's own limit does not suffice, because it counts
-// the compressed size of entries.
+// maxBatchBytes limits the size of the entries that are applied in one write to the state. Raft's own limit does not
+// suffice, because it counts the compressed size of entries.
 const maxBatchBytes = 16 << 20
 
 // applySome applies as many entries as fit in one batch, and answers their callers. It returns the number of entries
@@ -206,9 +206,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight only after their effects are readable. A request that changed nothing is
-	// answered as soon as the entries before it have left a.flight. Its answer may show the effects of those entries,
-	// so the client's next read must see them too.
+	// Remove the entries from a.flight, the queue of entries in flight, only after their effects are readable. A
+	// request that changed nothing is answered as soon as the entries before it have left a.flight. Its answer may show
+	// the effects of those entries, so the client's next read must see them too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

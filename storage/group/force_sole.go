@@ -55,7 +55,8 @@ type Unapplied struct {
 }
 
 // EachUnapplied calls fn for each unapplied entry that would take effect if the whole log were applied. It follows the
-// rules of applier.add. A split entry is reassembled, and has the index of its last piece.
+// rules of applier.add. An entry that was split into several raft entries is reassembled, and has the index of the last
+// of them.
 //
 // EachUnapplied must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {

@@ -62,21 +62,22 @@ const (
 
 // Observer receives the events of a group. Its methods must not block.
 type Observer interface {
-	// Applied is called for each batch, in order, with the index of the batch's last entry. The batch is readable by
-	// then, but its requests are not answered yet.
+	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
+	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
 	// Restoring is called before a received snapshot becomes readable. Versions below revision floor can be missing
 	// from the snapshot.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
-	// LeadershipChanged is called on the loop when this replica starts or stops leading. A new leader first applies all
-	// entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped leading.
+	// LeadershipChanged is called on the group's loop when this replica starts or stops leading. A new leader first
+	// applies all entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped
+	// leading.
 	LeadershipChanged(term uint64)
-	// Fenced is called on the loop after the group applies a fence, the entry that begins a sequencer's epoch.
+	// Fenced is called on the group's loop after the group applies a fence, the entry that begins a sequencer's epoch.
 	// completed is the ID of the last multi-group change that the group has completed.
 	Fenced(epoch, completed uint64)
-	// Changed is called on the loop when the leader or the term in Status changes.
+	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()
 	// Configured is called when raft can accept the next configuration change. The previous change has already been
 	// reported by a call of Applied or Restored.
@@ -86,8 +87,8 @@ type Observer interface {
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends a MsgSnap together with the group's rows. It sets the message's index, term and configuration
-	// to match the rows.
+	// SendSnapshot sends a MsgSnap together with the database rows of the group's state. It sets the message's index,
+	// term and configuration to match the rows.
 	//
 	// Every attempt must end with a call to Group.SnapshotSent. Until then, raft sends the receiver nothing else.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
@@ -133,8 +134,8 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the format level that the group may currently write. If the field is nil, the level is
-	// NewestFormats.
+	// Formats returns the format level (see [Formats]) that the group may currently write. If the field is nil, the
+	// level is NewestFormats.
 	Formats func() Formats
 	// Behind, if set, reports whether this member lags in other groups. A lagging member would be a poor leader, so it
 	// lets the others win elections if they can.
@@ -189,10 +190,11 @@ type Group struct {
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
-	// cutting holds the requests of the entry that Group.cut is splitting. They are neither queued nor in flight.
+	// cutting holds the requests of the large entry that Group.cut is splitting into several raft entries. They are
+	// neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length that the queue had after the last scan by dropAbandoned. The next scan is due when the queue
-	// has doubled in length. Each tick resets this field to 0, to force a scan.
+	// kept is the length that the queue of requests had after the last scan by dropAbandoned. The next scan is due when
+	// the queue has doubled in length. Each tick resets this field to 0, to force a scan.
 	kept int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
@@ -289,7 +291,8 @@ func Open(cfg Config) (*Group, error) {
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
 	evaluation.Meanwhile = g.yieldToRaft
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
-	// Start at a random round number, so that a late answer from before a restart matches no new round.
+	// Number the ReadIndex requests from a random start, so that a late answer from before a restart matches no new
+	// request.
 	g.reads.number = rand.Uint64()
 	g.applier.init(g)
 	return g, nil
@@ -347,7 +350,8 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	// If the loop ends inside g.handle, box may still hold requests. Move them to the queue, where failAll finds them.
+	// If the loop ends inside g.handle, box may still hold requests taken from the inbox. Move them to the queue, where
+	// failAll finds them.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
@@ -725,13 +729,14 @@ func (g *Group) failAll() {
 	}
 }
 
-// post runs fn on the loop. It drops fn if the group has stopped.
+// post runs fn on the group's loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
 // Bootstrap writes the initial state and log of a group. It is safe to retry after a failure. All voters must pass the
 // same arguments.
 //
-// memberRows maps member IDs to the rows to store, and may be empty. flushState must make the state durable.
+// memberRows maps member IDs to the members' descriptions to store, and may be empty. flushState must make the state
+// durable.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {

@@ -37,8 +37,8 @@ type appliedNote struct {
 	epoch uint64
 	// own counts the applied entries that this member proposed and still had in its [inflightQueue].
 	own int
-	// evaluated counts the entries that are counted in appliedNote.own and came from this member's evaluator. A split
-	// entry counts once, in the batch that has its last piece.
+	// evaluated counts the entries that are counted in appliedNote.own and came from this member's evaluator. An entry
+	// that was split into several raft entries counts once, in the batch that has the last of them.
 	evaluated int
 	// calls holds the callbacks of the applied entries that this member proposed. The group's loop runs them if
 	// appliedNote.epoch is still the current epoch.
@@ -63,7 +63,8 @@ type inbox struct {
 	wake chan struct{}
 	// queued counts the requests that await evaluation, whether in the inbox or already taken by the loop.
 	queued atomic.Int64
-	// reading counts the reads that await confirmation, whether in the inbox or already taken by the loop.
+	// reading counts the reads that wait for raft to confirm the leadership, whether in the inbox or already taken by
+	// the loop.
 	reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
@@ -125,8 +126,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Most notes of applied entries need not wake the loop: they can wait until it next evaluates requests. A note is
-	// urgent only if it covers one of these:
+	// Most reports of applied entries ([appliedNote]) need not wake the loop: they can wait until it next evaluates
+	// requests. A report is urgent only if it covers one of these:
 	//   - a fence, the entry that starts a sequencer's epoch
 	//   - an entry with a callback
 	//   - a piece of an entry that was split because of its size, except the last piece

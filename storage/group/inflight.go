@@ -17,7 +17,7 @@ type inflightQueue struct {
 
 type inflightEntry struct {
 	epoch, number uint64
-	// piece is the zero-based index of this piece, if the entry is cut into pieces.
+	// piece is the zero-based index of this piece, if a large entry is split into several raft entries.
 	piece uint64
 	cut   bool
 	data  []byte

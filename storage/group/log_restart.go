@@ -13,7 +13,7 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. Its rows replace the state. With them, a marker records the snapshot's index and term (see
+//  1. Its rows replace the state. With them, a marker row records the snapshot's index and term (see
 //     mvcc.Store.Restored).
 //  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
 //     makes the log begin after the snapshot.
@@ -107,15 +107,15 @@ func (l *Log) restartLocked(index, term uint64) {
 // setSnapshotSource sets the callback that describes the current snapshot for Log.Snapshot. It must be called before
 // raft reads the log.
 //
-// The callback runs on the loop and must not block. Its results must not be modified.
+// The callback runs on the group's loop and must not block. Its results must not be modified.
 func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.ConfState)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. The result has only metadata. The group's rows are sent outside raft, and may be
-// newer than this metadata.
+// Snapshot implements raft.Storage. The result has only metadata. The group's database rows are sent outside raft, and
+// may be newer than this metadata.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source

@@ -94,7 +94,7 @@ func (g *Group) failQueue(err error) {
 // Hold pauses the evaluation of requests until [Group.Release]. It calls fn on the group's loop goroutine once no
 // entries are in flight.
 //
-// REQUIRES: the group is not already held.
+// REQUIRES: no earlier call of Hold is still in effect.
 func (g *Group) Hold(epoch uint64, fn func()) {
 	g.post(func() {
 		if g.seq.epoch == epoch {
@@ -170,7 +170,7 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 
 func (g *Group) proposeFence() {
 	e := entry{kind: KindFence, epoch: g.seq.epoch}
-	// If raft drops the fence, Group.tick proposes it again.
+	// If raft drops the fence, the entry that starts the epoch, Group.tick proposes it again.
 	_ = g.rn.Propose(e.encode())
 }
 

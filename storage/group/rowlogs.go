@@ -25,7 +25,7 @@ const (
 )
 
 // RowLogs stores raft logs as rows in Pebble, with Pebble's write-ahead log. Older data directories use RowLogs until
-// every member supports the format level LogFileFormats.
+// every member supports log files ([LogFileFormats]).
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.

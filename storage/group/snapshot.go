@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Rows holds the rows of a received snapshot until they replace the group's state.
+// Rows holds the database rows of a received snapshot until they replace the group's state.
 type Rows interface {
 	// Floor returns the lowest revision at which the rows can be read. Older versions may be missing because of a
 	// compaction.
@@ -27,7 +27,7 @@ type Incoming struct {
 }
 
 // snapshotSource returns the index, term and configuration for a snapshot of the applied state. The snapshot
-// that is eventually sent may be newer. snapshotSource runs on the loop.
+// that is eventually sent may be newer. snapshotSource runs on the group's loop.
 func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	index = g.applier.index.Load()
 	term, err := g.cfg.Log.Term(index)

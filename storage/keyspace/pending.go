@@ -2,8 +2,9 @@ package keyspace
 
 import "slices"
 
-// PendingCompactions is a queue of compactions that are decided but not yet in effect. A compaction waits until this
-// member has applied everything up to its revision. PendingCompactions is not safe for concurrent use.
+// PendingCompactions is a queue of compactions that the core group has committed but that are not yet in effect. A
+// compaction waits until this member has applied everything up to its revision. PendingCompactions is not safe for
+// concurrent use.
 type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64

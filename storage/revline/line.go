@@ -47,7 +47,7 @@ type Config struct {
 	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored. The
 	// default is 64 MiB.
 	MaxHeldBytes int
-	// Forgot, if set, is called when events are dropped.
+	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
 }
 
@@ -95,8 +95,8 @@ type Line struct {
 // groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are the group's last applied log index and revision. epoch is the epoch of the last fence that
-	// the group has applied.
+	// index and revision are the group's last applied log index and revision. epoch is the newest sequencer epoch whose
+	// first entry, the fence, the group has applied.
 	index    uint64
 	revision int64
 	epoch    uint64
@@ -216,8 +216,9 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Record the revision as outstanding only if group g is still in this member's epoch. Once a later sequencer has
-	// fenced g, g will never apply this change, and that sequencer may use the same revision for another change.
+	// Record the revision as not yet applied only if group g is still in this member's epoch. Once a later
+	// sequencer has started its epoch in g, g will never apply this change, and that sequencer may use the same
+	// revision for another change.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -267,8 +268,8 @@ func (l *Line) SettleMultiGroup() {
 	})
 }
 
-// Applied records that group g has applied a batch. Call it after the batch is readable and before its requests are
-// answered.
+// Applied records that group g has applied a batch of log entries. Call it after the batch is readable and before its
+// requests are answered.
 //
 // REQUIRES: if the batch changes the epoch, its first entry is the fence, the log entry with which the new sequencer
 // takes over.
@@ -382,7 +383,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	}
 }
 
-// publish passes a publication to the sink. REQUIRES: publishMu is held.
+// publish passes the update p to the [Sink]. REQUIRES: publishMu is held.
 func (l *Line) publish(p publication) {
 	if p.missingRev > 0 {
 		l.cfg.Sink.Restored(p.missingRev)
@@ -421,7 +422,7 @@ func (l *Line) raisePresent(rev int64) {
 }
 
 // findClosedLocked computes the closed revision, up to which this member has applied every change. On the sequencer,
-// the result stays below every revision that is handed out but still outstanding. Other members do not know those
+// the result stays below every revision that is handed out but not yet applied. Other members do not know those
 // revisions, so they rely on the sequencer's promises (see [Promise]).
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {

@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Register registers the line's metrics.
+// Register registers the metrics of the [Line].
 func (l *Line) Register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
 	gauge := func(name, help string, value func() int64) {

@@ -46,9 +46,9 @@ func (l *Line) AddPromise(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// The list is full, so drop the newest promise to make room. The oldest promise is the closest to becoming
-			// usable, because it needs the lowest log indexes. If it were dropped instead, a member that always lags
-			// might never get to use any promise.
+			// The list is full, so drop the newest [Promise] to make room. The oldest promise is the closest to
+			// becoming usable, because it needs the lowest log indexes. If it were dropped instead, a member that
+			// always lags might never get to use any promise.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
@@ -82,7 +82,7 @@ func (l *Line) hasAppliedLocked(indexes []uint64) bool {
 	return true
 }
 
-// Append appends the encoded promise to dst.
+// Append appends the encoded [Promise] to dst.
 func (p Promise) Append(dst []byte) []byte {
 	dst = binary.AppendUvarint(dst, p.Epoch)
 	dst = binary.AppendUvarint(dst, uint64(p.Closed))

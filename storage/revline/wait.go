@@ -30,7 +30,7 @@ type waiters struct{ list []*waiter }
 
 // waiter is a callback that waits for a condition.
 type waiter struct {
-	// ready reports whether the wait is over. It runs under the line's lock, and may set err.
+	// ready reports whether the wait is over. It runs with Line.mu held, and may set err.
 	ready func(w *waiter) bool
 	fn    func(error)
 	err   error

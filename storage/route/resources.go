@@ -17,7 +17,7 @@ type Resources struct {
 	numbers []int
 }
 
-// Other is the resource number shared by all keys that have no route. OtherName is the name of that resource.
+// Other is the resource number shared by all keys that the core group owns. OtherName is the name of that resource.
 const (
 	Other     = 0
 	OtherName = "other"

@@ -93,7 +93,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	return t, nil
 }
 
-// extend makes owner the owner of all keys at or after border.
+// extend makes owner the owner of all keys at or after the key border.
 //
 // REQUIRES: border is not below any border that was added before.
 func (t *Table) extend(border string, owner mvcc.GroupID) {
@@ -105,8 +105,8 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Remove the border's spare capacity. Table.Segments returns keys that alias the border, and callers may append
-	// to those keys.
+	// Remove the spare capacity of the range's start key. Table.Segments returns keys that alias it, and callers may
+	// append to those keys.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }

@@ -38,8 +38,8 @@ type Findings struct {
 }
 
 // FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if it was not committed
-// before the next epoch's fence. The next sequencer may reuse the entry's revisions, so --force-new-cluster must not
-// commit it. replicas[0] must be core's replica.
+// before the next epoch's fence, the entry that starts that epoch. The next sequencer may reuse the entry's revisions,
+// so --force-new-cluster must not commit it. replicas[0] must be core's replica.
 //
 // NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
 // proves nothing, because a crash can leave it below acknowledged writes.
@@ -94,8 +94,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Completions of
-	// multi-group changes do not count.
+	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Entries that
+	// carry out a group's part of a multi-group change do not count.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
@@ -114,7 +114,7 @@ type survey struct {
 	parts map[partID]loggedPart
 }
 
-// partID identifies a part of a decision. A part is the decision's effects on one group other than core.
+// partID identifies a part of a multi-group change. A part is the change's effects on one group other than core.
 type partID struct {
 	decision uint64
 	group    mvcc.GroupID
@@ -208,8 +208,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if err != nil {
 			return err
 		}
-		// A completion is never abandoned: it is proposed only after its decision is committed. That decision may be
-		// from an older epoch.
+		// An entry that carries out a group's part of a multi-group change is never abandoned: it is proposed only
+		// after core has committed the change. Core's entry may be from an older epoch.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)

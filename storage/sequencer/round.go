@@ -19,8 +19,8 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// A round accepts no more requests once its changes reach maxRoundChangeBytes. This keeps rounds short: a round
-	// blocks all other requests to its groups.
+	// A [round] accepts no more multi-group requests once its changes reach maxRoundChangeBytes. This keeps rounds
+	// short: a round blocks all other requests to its groups.
 	maxRoundChangeBytes = 1 << 20
 )
 
@@ -48,28 +48,28 @@ func (c *call) fail(err error) {
 // group on hold evaluates no other requests.
 type round struct {
 	epoch uint64
-	// groups is the set of raft groups that this round still keeps from evaluating other requests.
+	// groups is the set of raft groups that this [round] still keeps from evaluating other requests.
 	groups mvcc.GroupSet
-	// calls holds the unanswered calls.
+	// calls holds the unanswered multi-group requests.
 	calls []*call
-	// pendingCallbacks counts the callbacks that must still arrive before the round can take its next step.
+	// pendingCallbacks counts the callbacks that must still arrive before the [round] can take its next step.
 	pendingCallbacks int
 	effects          []evaluate.GroupEffects
-	// coreEffects holds the round's effects on the core group. It is used only if the round is committed as a
+	// coreEffects holds the requests' effects on the core group. It is used only if the [round] is committed as a
 	// [group.KindDecision] entry.
 	coreEffects []byte
 	// encodedEffects holds the effects on the groups other than core (otherEffects), encoded for core's raft log.
 	encodedEffects []byte
-	// otherEffects holds the effects of the round's requests on all groups except core.
+	// otherEffects holds the effects of the batch's requests on all groups except core.
 	otherEffects []evaluate.GroupEffects
-	// evalCtx is the context for the round's evaluation. It is cancelled when the round ends.
+	// evalCtx is the context for evaluating the requests. It is cancelled when the [round] ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
 	// startTime is when this batch of multi-group requests began to block other requests to its groups. It is zero if
 	// Config.Clock is nil.
 	startTime time.Time
-	// pause is the Sequencer.Pause call that this round serves, or nil. A round for Pause holds all groups until the
-	// caller resumes them or the epoch ends.
+	// pause is the Sequencer.Pause call that this [round] serves, or nil. Such a round stops evaluation in all groups
+	// until the caller resumes them or the epoch ends.
 	pause *call
 }
 
@@ -120,7 +120,7 @@ func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op) (*call, error) 
 	return c, nil
 }
 
-// maybeStartRoundLocked begins the next round, if none is under way.
+// maybeStartRoundLocked begins the next batch of multi-group requests, if none is under way.
 func (s *Sequencer) maybeStartRoundLocked() {
 	if !s.begun || s.round != nil || len(s.queue) == 0 {
 		return
@@ -143,8 +143,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 			break
 		}
 		// NB: determine the request's groups now, not when it is enqueued. A lease revocation needs every group that
-		// has keys with the lease, and an earlier round can add such a group while the revocation is queued. No round
-		// is running now, so the set of groups cannot grow.
+		// has keys with the lease, and an earlier batch of requests can add such a group while the revocation is
+		// queued. No batch is running now, so the set of groups cannot grow.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -170,7 +170,8 @@ func (s *Sequencer) holdCoreLocked(rd *round) {
 	s.groups[0].Hold(rd.epoch, func() { s.callbackDone(rd, s.evaluateLocked) })
 }
 
-// callbackDone records that one of the round's callbacks has arrived. If no more are expected, it calls nextStep.
+// callbackDone records the arrival of a callback that the [round] waits for. If no more are expected, it calls
+// nextStep.
 func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,7 +198,7 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 	s.cfg.Evaluate(func() { s.evaluate(rd, calls) })
 }
 
-// outcome is the result of evaluating a call.
+// outcome is the result of evaluating one multi-group request.
 type outcome struct {
 	res evaluate.Result
 	err error
@@ -238,8 +239,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch ended during the evaluation. The next epoch may be waiting, because it cannot begin while
-		// an evaluation runs. Try to begin it now.
+		// The epoch of these requests ended during the evaluation. The next epoch may be waiting, because it cannot
+		// begin while an evaluation runs. Try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -267,7 +268,7 @@ func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 	return o
 }
 
-// proposeLocked proposes the round's effects.
+// proposeLocked proposes the effects of a batch of multi-group requests.
 func (s *Sequencer) proposeLocked(rd *round) {
 	if len(rd.effects) == 0 {
 		rd.mark(tracing.Confirming)
@@ -288,10 +289,10 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers the requests of a round that changed nothing. The answers wait until raft confirms that
-// this member still leads the core group.
+// answerUnchangedLocked answers a batch of multi-group requests that changed nothing. The answers wait until raft
+// confirms that this member still leads the core group.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave s.round set until the confirmation arrives, so that endLocked can fail the round's calls if the epoch ends
+	// Leave s.round set until the confirmation arrives, so that endLocked can fail these requests if the epoch ends
 	// first.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
@@ -313,7 +314,7 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked commits a round that changes several groups. It takes two steps:
+// decideLocked commits a batch of requests that changes several groups. It takes two steps:
 //  1. It writes all the changes to the core group's log, in one entry called the decision.
 //  2. It writes each other group's changes to that group's log, in an entry called a completion.
 func (s *Sequencer) decideLocked(rd *round) {
@@ -333,8 +334,8 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets core evaluate other requests again. Call it once core has applied its part of the round. The
-// next round still waits for the other groups to apply their parts.
+// releaseCoreLocked lets core evaluate other requests again. Call it once core has applied its part of a batch of
+// multi-group requests. The next batch still waits for the other groups to apply their parts.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that only the other groups have
@@ -364,9 +365,9 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.maybeStartRoundLocked()
 }
 
-// encodeEffects encodes a decision's effects on the other groups, for core's log and state. Each item is a group
-// and a length, as varints, followed by the effects. The encoding is part of the log's format, and should not be
-// changed.
+// encodeEffects encodes a multi-group change's effects on the groups other than core, for core's log and state. Each
+// item is a group and a length, as varints, followed by the effects. The encoding is part of the log's format, and
+// should not be changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {

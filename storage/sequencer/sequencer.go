@@ -52,15 +52,15 @@ type Sequencer struct {
 	// fences (the log entries that start the epoch in each group) are proposed.
 	epoch uint64
 	begun bool
-	// fenced is the set of groups that have applied the epoch's fence.
+	// fenced is the set of groups that have applied the epoch's first entry, the fence.
 	fenced mvcc.GroupSet
 	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch's first entry, the
 	// fence (see [Sequencer.Fenced]).
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed the missing completions of the last multi-group
-	// change. Until then, pendingCompletions may be 0 even if some groups lack their part of that change.
+	// completionsProposed is set once the sequencer has proposed the last multi-group change's parts in the groups that
+	// lack them. Until then, pendingCompletions may be 0 even if some groups lack their part of that change.
 	completionsProposed bool
 	queue               []*call
 	round               *round
@@ -197,7 +197,8 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		// The epoch has already ended. The sequencer learns of the new epoch when a group applies its fence (s.Fenced).
+		// The epoch has already ended. The sequencer learns of the new epoch when a group applies that epoch's first
+		// entry (see [Sequencer.Fenced]).
 		return
 	}
 	s.begun = true

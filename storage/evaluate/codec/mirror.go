@@ -6,7 +6,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Flags of a mirrored change.
+// Flags of a change that a migration copies from another cluster ([evaluate.MirrorChange]).
 const (
 	changeDeleted = 1 << iota
 	changeFlags   = 1<<iota - 1
