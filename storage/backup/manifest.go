@@ -206,9 +206,10 @@ func (m *Manifest) check() error {
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
 		return fmt.Errorf("the manifest's fields contradict each other (format version %d, %d incremental backups)",
 			m.Format, len(m.Increments))
-	case m.Line != "" && (!isLine(m.Line) || m.Mark.Revision != m.Revision):
-		return fmt.Errorf("its \"line\" field (%q) is invalid, or its \"mark.revision\" field (%d) does not match \"revision\"",
-			m.Line, m.Mark.Revision)
+	case m.Line != "" && !isLine(m.Line):
+		return fmt.Errorf("the manifest's field \"line\" is not a valid ID: %q", m.Line)
+	case m.Line != "" && m.Mark.Revision != m.Revision:
+		return fmt.Errorf("the manifest gives two different revisions for the backup: %d and %d", m.Revision, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
 		return fmt.Errorf("the manifest has an invalid revision (current %d, compacted %d)", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
@@ -262,10 +263,10 @@ func decodeManifest(content []byte) (*Manifest, error) {
 	text, ok := strings.CutPrefix(string(last), sumPrefix)
 	var sum Sum
 	if !ok || sum.UnmarshalText([]byte(text)) != nil {
-		return nil, errors.New("it is cut short: its last line is not a checksum")
+		return nil, errors.New("the file is cut short: its last line is not a checksum")
 	}
 	if sum != sha256.Sum256(body) {
-		return nil, errors.New("its content does not match the checksum in its last line")
+		return nil, errors.New("the file does not match the checksum in its last line")
 	}
 	m := new(Manifest)
 	if err := json.Unmarshal(body, m); err != nil {

@@ -269,6 +269,10 @@ func TestRefuses(t *testing.T) {
 	require.ErrorContains(t, to.Write(t.Context(), content{"x": "1"}.file("x"), strings.NewReader("2")), "damaged in transit")
 	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Routes: route.CoreOnly().String()}),
 		"the manifest lists no files")
+	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Line: "../x", Mark: backup.Mark{Revision: 5}}),
+		`"line" is not a valid ID: "../x"`)
+	require.ErrorContains(t, to.Finish(t.Context(), &backup.Manifest{Revision: 5, Line: "0123456789ab", Mark: backup.Mark{Revision: 4}}),
+		"two different revisions for the backup: 5 and 4")
 	require.NoError(t, to.Close())
 	require.Empty(t, list(t, cfg))
 	require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, "REPOSITORY"), []byte(`{"format":3}`), 0o600))

@@ -490,8 +490,8 @@ func TestBackupDamage(t *testing.T) {
 	damage(largest, flip, "is damaged: its content does not match its checksum", filepath.Base(largest))
 	damage(largest, cut, "is damaged: it has ", filepath.Base(largest))
 	damage(largest, none, "is missing", filepath.Base(largest))
-	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "its content does not match the checksum in its last line")
-	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "it is cut short")
+	damage(manifest, flip, "the manifest of backup "+made.ID+" is damaged", "the file does not match the checksum in its last line")
+	damage(manifest, cut, "the manifest of backup "+made.ID+" is damaged", "the file is cut short")
 
 	// If a file is missing from the repository, the next backup fetches it again.
 	require.NoError(t, os.Remove(largest))
