@@ -648,7 +648,7 @@ func (d *DataDir) readVersion() (*versionFile, error) {
 	}
 	v, err := decodeVersion(content, d.newest)
 	if errors.Is(err, errNewerFormat) {
-		return nil, fmt.Errorf("data directory %s was %w; refusing to open it: upgrade the binary", d.dir, err)
+		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s is damaged, refusing to open the data directory: %w", d.path(versionName), err)

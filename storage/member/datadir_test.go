@@ -222,7 +222,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"the log files are gone, and log/ is a mount point", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": "", "log/lost+found/x": ""}},
 		{"the state is gone", "is missing the subdirectory state/", map[string]string{"VERSION": testVersion, "log/x": ""}},
 		{
-			"newer", `data directory /var/lib/pebbledash was written by a newer Pebbledash (format 99, this binary knows 6; the directory was created by version "9.9.9"); refusing to open it: upgrade the binary`,
+			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (format 99, this binary knows 6; the directory was created by version "9.9.9"); upgrade the binary`,
 			map[string]string{"VERSION": `{"format": 99, "created_by": "9.9.9", "cluster_id": 17, "shape": "round"}`},
 		},
 		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged, refusing to open the data directory: unexpected end of JSON input", map[string]string{"VERSION": ""}},
@@ -236,7 +236,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"format below", "invalid format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},
 		{"another member", `stored "46bebc5b", computed "bf45474a"`, map[string]string{"VERSION": version("4694d", "4694e")}},
-		{"no checksum", `its checksum is wrong: stored ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
+		{"no checksum", `the file's checksum is wrong: stored ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := engine.NewMem()

@@ -84,7 +84,7 @@ func (v *versionFile) encode() []byte {
 	return j.encode()
 }
 
-var errNewerFormat = errors.New("written by a newer Pebbledash")
+var errNewerFormat = errors.New("the data was written by a newer Pebbledash")
 
 // decodeVersion parses the VERSION file. It refuses formats above maxFormat.
 func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error) {
@@ -113,7 +113,7 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 		return nil, err
 	}
 	if want := j.checksum(); j.CRC32C != want {
-		return nil, fmt.Errorf("its checksum is wrong: stored %q, computed %q", j.CRC32C, want)
+		return nil, fmt.Errorf("the file's checksum is wrong: stored %q, computed %q", j.CRC32C, want)
 	}
 	id, err := j.identity()
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-var errChanged = errors.New("the object has changed since the plan was made; try again")
+var errChanged = errors.New("the object, or one that it depends on, has changed since the plan was made; try again")
 
 // Do carries out the plan's writes, one resource at a time, and calls report with each outcome. If a step fails, only
 // the steps that depend on it are skipped.
