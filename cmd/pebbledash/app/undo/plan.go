@@ -89,8 +89,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no step to show. An object that is left to its controller ([Follow]) counts only
-// if the user selected it by resource or by name.
+// IsEmpty reports whether the plan has no step to show. It ignores objects that are left to their controllers, unless
+// the user selected them by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
