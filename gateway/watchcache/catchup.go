@@ -26,8 +26,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 		return 0, 0, nil
 	}
 	p, inWindow := h.window.find(w.next)
-	if !inWindow && s.readHistory(w) {
-		h.caughtUpHistory.Add(1)
+	if !inWindow && s.readBuffer(w) {
+		h.caughtUpBuffer.Add(1)
 		p, inWindow = h.window.find(w.next)
 		if !inWindow || len(s.events) > 0 {
 			return s.finishStep(w), 0, nil
@@ -180,9 +180,9 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readHistory appends w's next events to s.events. It reads them from [history], the cache of one resource's recent
+// readBuffer appends w's next events to s.events. It reads them from [eventBuffer], the cache of one resource's recent
 // events. It returns false if w's keys are not all in one resource, or if that cache cannot supply w's next revision.
-func (s *Stream) readHistory(w *Watcher) bool {
+func (s *Stream) readBuffer(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)
 	if r == nil {
@@ -190,7 +190,7 @@ func (s *Stream) readHistory(w *Watcher) bool {
 	}
 	next := h.window.published.Load() + 1
 	most := 4 * h.cfg.ChunkEvents
-	events, ok := r.history.read(w.next, most, s.recent[:0])
+	events, ok := r.buffer.read(w.next, most, s.recent[:0])
 	if ok && len(events) == most {
 		// The read hit its limit, so its last revision may be incomplete. Leave that revision for the next read.
 		next = events[most-1].revision

@@ -1,9 +1,8 @@
 // Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in gateway/doc.go). It also
 // keeps the objects of listed resources, for reads. The storage calls [Hub.Publish], gateway/watch_stream.go calls
-// [Stream.Next], and reads pass through [Hub.CachingReader]. storage/history keeps old versions on disk, and is
-// unrelated to the histories here.
+// [Stream.Next], and reads pass through [Hub.CachingReader].
 //
-//	applier ── Publish ──> resources           each resource's event history and objects
+//	applier ── Publish ──> resources           each resource's event buffer and objects
 //	                         v
 //	                       window              recent batches; also the queue to the hub
 //	                         │ the hub's goroutine reads each new batch once
@@ -14,7 +13,7 @@
 //	                       stream ── Next ──> gateway
 //	                         ^
 //	                         │ watchers that are behind read on their stream's goroutine:
-//	                       window, else a history, else the store
+//	                       window, else a buffer, else the store
 //
 // A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
 // and all watchers share each [Event]. So a slow client pins only the last result of Next in the server's memory.
@@ -25,7 +24,7 @@
 //   - queued: the span's log has events that the watcher has not received yet.
 //   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
 //     dropped events that it had not read, or if the window dropped events before the hub read them.
-//     The watcher reads from the window, a history or the store until it has caught up with the hub
+//     The watcher reads from the window, a buffer or the store until it has caught up with the hub
 //     (Hub.appended), and then joins its span.
 //
 // # Files
@@ -42,7 +41,7 @@
 //	large_revision.go       chunked delivery of revisions too large for memory
 //
 //	resources.go, sweep.go  the caches of all resources: reads, loading and eviction
-//	history.go              the recent events of one resource
+//	event_buffer.go         the recent events of one resource
 //	objects.go              the current keys and values of one resource
 //	memory_limit.go         the memory limit for recent events
 //	metrics.go              metrics of the hub and of each resource
@@ -62,11 +61,11 @@
 //     nor behind, it has received everything up to the loaded revision.
 //  5. Next returns a progress notification with revision R only after it has delivered all events at or
 //     below R to the watchers concerned. R is not below any revision that the stream has shown.
-//  6. Publish waits only for short look-ups in the window or in a history, and for updates of
+//  6. Publish waits only for short look-ups in the window or in a buffer, and for updates of
 //     objects.
-//  7. A history holds every event of its resource with a revision above history.start, up to
-//     window.published, in order. An event is in its history before it is published. A resource's
-//     cached objects are read from the store once, and then updated from its history. They reflect
+//  7. A buffer holds every event of its resource with a revision above eventBuffer.start, up to
+//     window.published, in order. An event is in its buffer before it is published. A resource's
+//     cached objects are read from the store once, and then updated from its buffer. They reflect
 //     every event with a sequence number below objects.next.
 //
 // # Concurrency

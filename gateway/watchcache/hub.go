@@ -47,15 +47,15 @@ type Config struct {
 	// their memory with the window of recent events. The default is 16 MiB. The limit is lower if the store holds
 	// little data; see recentLimit.
 	PreviousBytes int
-	// Resources, if set, groups keys into resources. Each resource has its own [history] of recent events. If a
+	// Resources, if set, groups keys into resources. Each resource has its own [eventBuffer] of recent events. If a
 	// resource is listed repeatedly, its objects are cached.
 	Resources Resources
-	// HistoryEvents limits the number of events in each resource's [history] of recent events. The default is 10,000; a
+	// BufferEvents limits the number of events in each resource's [eventBuffer]. The default is 10,000; a
 	// negative value disables the cache of resources.
-	HistoryEvents int
-	// HistorySizes overrides HistoryEvents by resource path. A size of 0 disables the cache for that resource.
-	HistorySizes map[string]int
-	// MaxBytes limits the total size of the resources' event histories, the cached objects, and the previous values
+	BufferEvents int
+	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
+	BufferSizes map[string]int
+	// MaxBytes limits the total size of the resources' event buffers, the cached objects, and the previous values
 	// attached to events. The default is 256 MiB. Previous values take at most a quarter of it. If the store is small,
 	// the hub keeps fewer events and previous values.
 	MaxBytes int64
@@ -86,8 +86,8 @@ func (c Config) withDefaults() Config {
 		c.PreloadRevisions = 10_000
 	}
 	orDefault(&c.PreviousBytes, 16<<20)
-	if c.HistoryEvents == 0 {
-		c.HistoryEvents = 10_000
+	if c.BufferEvents == 0 {
+		c.BufferEvents = 10_000
 	}
 	orDefault(&c.MaxBytes, 256<<20)
 	orDefault(&c.MaxPendingEvents, 1024)

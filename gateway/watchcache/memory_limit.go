@@ -11,7 +11,7 @@ const (
 
 // recentLimit is a memory limit that scales with the store's size. Each of the following is limited separately:
 //   - the recent events of all keys ([window])
-//   - the recent events that are kept per resource, summed over all resources ([history])
+//   - the recent events that are kept per resource, summed over all resources ([eventBuffer])
 //   - the newest versions that are remembered for PrevKv ([previousValues])
 //   - the previous values that are attached to events ([attachments])
 type recentLimit struct{ bytes atomic.Int64 }

@@ -26,7 +26,7 @@ func (threeResources) ResourceName(path string) string { return path }
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
-	hub := NewHub(Config{Resources: threeResources{}, PreloadRevisions: -1, HistoryEvents: 1 << 20})
+	hub := NewHub(Config{Resources: threeResources{}, PreloadRevisions: -1, BufferEvents: 1 << 20})
 	hub.bind(store, 1)
 	s := hub.NewStream()
 	_, _, err := s.Add(Watch{Key: []byte("p/"), End: []byte("p0"), Previous: true})
@@ -58,7 +58,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.Less(t, hub.attachments.bytes.Load(), int64(minRecentBytes))
 	// A resource that seldom changes keeps its events longer.
 	first, at := hub.resources.get([]byte("r/")), hub.resources.get([]byte("q/"))
-	require.Less(t, first.history.start, at.history.start)
+	require.Less(t, first.buffer.start, at.buffer.start)
 
 	store.bytes.Store(1 << 30)
 	change(80*mib, true)
@@ -75,9 +75,9 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.InDelta(t, minRecentBytes, hub.window.bytes.Load(), slack*mib*2)
 }
 
-// TestObjectsOutliveEvents checks that each event is applied to the cached objects before the history drops it.
+// TestObjectsOutliveEvents checks that each event is applied to the cached objects before the buffer drops it.
 func TestObjectsOutliveEvents(t *testing.T) {
-	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20})
+	hub := NewHub(Config{Resources: threeResources{}, BufferEvents: 1 << 20})
 	hub.Publish(nil, 1)
 	r := hub.resources.getOrCreate([]byte("p/"))
 	require.True(t, r.objects.fill(newTree(), 0, 1))
@@ -87,7 +87,7 @@ func TestObjectsOutliveEvents(t *testing.T) {
 			Key: fmt.Appendf(nil, "p/%d", rev%50), Value: value, ModRevision: rev, CreateRevision: 1,
 		}}}, rev)
 	}
-	require.Greater(t, r.history.first, int64(500))
+	require.Greater(t, r.buffer.first, int64(500))
 	kv, ok := r.objects.get([]byte("p/7"), 1000)
 	require.True(t, ok)
 	require.EqualValues(t, 957, kv.ModRevision)
@@ -96,7 +96,7 @@ func TestObjectsOutliveEvents(t *testing.T) {
 // TestObjectsOutliveTheirPast checks that a resource's cached objects are not evicted when frequent updates of a few
 // keys leave many old versions behind.
 func TestObjectsOutliveTheirPast(t *testing.T) {
-	hub := NewHub(Config{Resources: threeResources{}, HistoryEvents: 1 << 20, MaxBytes: 8 << 20})
+	hub := NewHub(Config{Resources: threeResources{}, BufferEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)
 	r := hub.resources.getOrCreate([]byte("p/"))
 	require.True(t, r.objects.fill(newTree(), 0, 1))

@@ -36,7 +36,7 @@ func TestMemoryWithPrevious(t *testing.T) {
 	const window, limit = 8 << 20, 32 << 20
 	store := largeStore{newFakeStore(), make([]byte, 16<<10)}
 	hub := NewHub(Config{
-		Resources: oneResource{}, WindowBytes: window, MaxBytes: limit, PreviousBytes: 1 << 20, HistoryEvents: 1 << 20,
+		Resources: oneResource{}, WindowBytes: window, MaxBytes: limit, PreviousBytes: 1 << 20, BufferEvents: 1 << 20,
 		PreloadRevisions: -1,
 	})
 	before := heapBytes()

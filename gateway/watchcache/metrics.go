@@ -15,11 +15,11 @@ import (
 // counts holds the values of the metrics. Prometheus reads them at scrape time, so an update costs only an atomic
 // addition.
 type counts struct {
-	watchers, keyBytes, streams, behind            atomic.Int64
-	pending, sent                                  atomic.Int64
-	overruns                                       atomic.Int64
-	caughtUpWindow, caughtUpHistory, caughtUpStore atomic.Int64
-	previousRead                                   atomic.Int64
+	watchers, keyBytes, streams, behind           atomic.Int64
+	pending, sent                                 atomic.Int64
+	overruns                                      atomic.Int64
+	caughtUpWindow, caughtUpBuffer, caughtUpStore atomic.Int64
+	previousRead                                  atomic.Int64
 }
 
 func (h *Hub) register(reg prometheus.Registerer) {
@@ -62,7 +62,7 @@ func (h *Hub) register(reg prometheus.Registerer) {
 		"the store.", &h.previousRead, nil)
 	const catchup = "Chunks of events that lagging watchers have read to catch up, by source."
 	count("catchup_chunks_total", catchup, &h.caughtUpWindow, prometheus.Labels{"source": "window"})
-	count("catchup_chunks_total", catchup, &h.caughtUpHistory, prometheus.Labels{"source": "history"})
+	count("catchup_chunks_total", catchup, &h.caughtUpBuffer, prometheus.Labels{"source": "history"})
 	count("catchup_chunks_total", catchup, &h.caughtUpStore, prometheus.Labels{"source": "store"})
 	count("evicted_objects_total", "Times that the cached objects of a resource were evicted to free memory.", &h.resources.evicted, nil)
 	our("previous_bytes", "Memory used by cached previous values (prev_kv) and the events that they belong to, in "+
@@ -114,8 +114,8 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 		objects, size, lag := r.objects.count()
 		tell(descHits, prometheus.CounterValue, hits)
 		tell(descMisses, prometheus.CounterValue, misses)
-		tell(descBytes, prometheus.GaugeValue, size+r.history.bytes.Load())
-		tell(descEvents, prometheus.GaugeValue, r.history.end.Load()-r.history.oldest())
+		tell(descBytes, prometheus.GaugeValue, size+r.buffer.bytes.Load())
+		tell(descEvents, prometheus.GaugeValue, r.buffer.end.Load()-r.buffer.oldest())
 		tell(descObjects, prometheus.GaugeValue, objects)
 		tell(descLag, prometheus.GaugeValue, lag)
 	}

@@ -27,19 +27,19 @@ const (
 // objects caches the current keys and values of one resource. It also keeps recently replaced versions, to serve reads
 // at recent revisions.
 type objects struct {
-	history *history
+	buffer *eventBuffer
 	// total points to resources.bytes, the memory counter of the whole cache. The cached objects count toward it.
 	total *atomic.Int64
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
 
-	// mu guards the fields below. The lock of objects.history may be taken while mu is held.
+	// mu guards the fields below. The lock of objects.buffer may be taken while mu is held.
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
 	// hasTree is set while tree is not nil. It is written under mu, but may be read without the lock.
 	hasTree atomic.Bool
-	// next is the sequence number, in the resource's [history], of the next event to apply to o.tree.
+	// next is the sequence number, in the resource's [eventBuffer], of the next event to apply to o.tree.
 	next int64
 	// oldest is the sequence number of the event that o.replaced[0] belongs to.
 	oldest int64
@@ -65,12 +65,12 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree of objects that was read from the store at the given revision. If the resource's event [history]
+// fill installs a tree of objects that was read from the store at the given revision. If the resource's [eventBuffer]
 // no longer holds all events after that revision, fill installs nothing and returns false.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	next, ok := o.history.seqAfter(revision)
+	next, ok := o.buffer.seqAfter(revision)
 	if !ok {
 		return false
 	}
@@ -81,7 +81,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// applyEvents brings the tree up to date with the resource's event history, so that the history can then drop those
+// applyEvents brings the tree up to date with the resource's event buffer, so that the buffer can then drop those
 // events.
 func (o *objects) applyEvents() {
 	if !o.isLoaded() {
@@ -120,20 +120,20 @@ func (o *objects) count() (keys, size, lag int64) {
 	if o.tree == nil {
 		return 0, 0, 0
 	}
-	return int64(o.tree.Len()), o.bytes, o.history.end.Load() - o.next
+	return int64(o.tree.Len()), o.bytes, o.buffer.end.Load() - o.next
 }
 
-// applyEventsLocked brings o.tree up to date by applying the new events in o.history. It drops the tree if some of
+// applyEventsLocked brings o.tree up to date by applying the new events in o.buffer. It drops the tree if some of
 // these events are no longer available, or if the tree outgrows o.maxBytes. ok reports whether a tree exists
 // afterwards.
 func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
 	}
-	if o.history.end.Load() == o.next {
+	if o.buffer.end.Load() == o.next {
 		return true
 	}
-	fresh, ok := o.history.readFromSeq(o.next, o.fresh[:0])
+	fresh, ok := o.buffer.readFromSeq(o.next, o.fresh[:0])
 	if !ok {
 		o.clearLocked()
 		return false
@@ -181,14 +181,14 @@ func (o *objects) forgetLocked(n int) {
 // of these events or versions is no longer cached, or if there are more than maxUndo events. REQUIRES:
 // applyEventsLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
-	number, ok := o.history.seqAfter(revision)
+	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
 		return nil, nil, false
 	}
 	if number >= o.next {
 		return nil, nil, true
 	}
-	changed, ok = o.history.readFromSeq(number, nil)
+	changed, ok = o.buffer.readFromSeq(number, nil)
 	if !ok {
 		return nil, nil, false
 	}

@@ -48,7 +48,7 @@ const (
 // enough, the cache also holds its objects.
 type resource struct {
 	path, name string
-	history    history
+	buffer     eventBuffer
 	objects    objects
 
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
@@ -73,7 +73,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default limit on the number of events in a resource's history. rs.sizes overrides it for individual
+	// events is the default limit on the number of events in a resource's buffer. rs.sizes overrides it for individual
 	// resources. A limit of zero disables the resource's cache.
 	events int
 	sizes  map[string]int
@@ -83,7 +83,7 @@ type resources struct {
 	// published points to window.published, the revision of the hub's newest batch of events.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the part of resources.bytes that recent events use (see [history]).
+	// eventBytes is the part of resources.bytes that recent events use (see [eventBuffer]).
 	eventBytes atomic.Int64
 	clock      atomic.Int64
 	evicted    atomic.Int64 // counts evictions of a resource's objects
@@ -91,9 +91,9 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which the event [history] of a newly cached resource begins.
+	// origin is the revision after which the [eventBuffer] of a newly cached resource begins.
 	//
-	// Invariant: every resource that has had an event above origin already has a history.
+	// Invariant: every resource that has had an event above origin already has a buffer.
 	origin int64
 	// created counts the resource structs created so far. It supplies resource.serial.
 	created int64
@@ -111,7 +111,7 @@ type resources struct {
 }
 
 func (rs *resources) init(cfg *Config, published *atomic.Int64) {
-	rs.of, rs.maxBytes, rs.events, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.HistoryEvents, cfg.HistorySizes
+	rs.of, rs.maxBytes, rs.events, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.BufferEvents, cfg.BufferSizes
 	rs.published = published
 	rs.ctx, rs.cancel = context.WithCancel(context.Background())
 	rs.byPath.Store(&map[string]*resource{})
@@ -135,7 +135,7 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	}
 	// Use one version of the map for both the lookup and the maxResources check, here and under the lock below.
 	// Otherwise another goroutine could add this resource after the lookup, and so reach maxResources. getOrCreate
-	// would then return nil although the resource exists, and the resource's history would silently miss an event.
+	// would then return nil although the resource exists, and the resource's buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -155,9 +155,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	}
 	rs.created++
 	r := &resource{path: string(path), name: rs.of.ResourceName(string(path)), serial: rs.created, sweptActivity: -1}
-	r.history.maxEvents, r.history.start = size, rs.origin
-	r.history.total, r.history.historyTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
-	r.objects.history = &r.history
+	r.buffer.maxEvents, r.buffer.start = size, rs.origin
+	r.buffer.total, r.buffer.bufferTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
+	r.objects.buffer = &r.buffer
 	r.objects.maxBytes = 2 * rs.maxBytes / objectsShare
 	more := maps.Clone(all)
 	more[r.path] = r
@@ -194,7 +194,7 @@ func isEndOf(end, path []byte) bool {
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
 }
 
-// addEvents adds each event to its resource's buffer of recent events ([history]). Only window.publish calls it, before
+// addEvents adds each event to its resource's [eventBuffer]. Only window.publish calls it, before
 // it publishes the events.
 func (rs *resources) addEvents(events []*Event) {
 	if rs.of == nil {
@@ -207,8 +207,8 @@ func (rs *resources) addEvents(events []*Event) {
 			n++
 		}
 		if r := rs.getOrCreate(path); r != nil {
-			r.history.add(events[:n])
-			rs.shrinkHistories()
+			r.buffer.add(events[:n])
+			rs.shrinkBuffers()
 			rs.makeRoom(r)
 		}
 		events = events[n:]
@@ -227,29 +227,29 @@ func (rs *resources) invalidate(b *bulk) {
 		end := []byte(r.path)
 		end[len(end)-1]++
 		if b.touches([]byte(r.path), end) {
-			r.history.reset(b.revision)
+			r.buffer.reset(b.revision)
 			r.objects.clear()
 		}
 	}
 }
 
-// shrinkHistories halves the largest per-resource event buffers ([history]) until the total size of all these buffers
+// shrinkBuffers halves the largest per-resource event buffers ([eventBuffer]) until the total size of all these buffers
 // is within the memory limit for recent events.
-func (rs *resources) shrinkHistories() {
+func (rs *resources) shrinkBuffers() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
 		if size <= limit {
 			return
 		}
-		// Halve every history that is larger than limit / (2 * number of resources).
+		// Halve every buffer that is larger than limit / (2 * number of resources).
 		//
-		// The smaller histories add up to at most half of the limit, so the larger ones hold more than half. One
+		// The smaller buffers add up to at most half of the limit, so the larger ones hold more than half. One
 		// iteration therefore frees about a quarter of the limit or more, and is rarely needed.
 		all := *rs.byPath.Load()
 		for _, r := range all {
-			if r.history.bytes.Load() > limit/2/int64(len(all)) {
+			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
 				r.objects.applyEvents()
-				r.history.shrink()
+				r.buffer.shrink()
 			}
 		}
 	}
@@ -263,7 +263,7 @@ func (rs *resources) makeRoom(r *resource) {
 			rs.evict(oldest)
 			continue
 		}
-		if !r.history.shrink() {
+		if !r.buffer.shrink() {
 			return
 		}
 	}
@@ -293,7 +293,7 @@ func (rs *resources) reset(revision int64) {
 	defer rs.mu.Unlock()
 	rs.origin = revision
 	for _, r := range *rs.byPath.Load() {
-		r.history.reset(revision)
+		r.buffer.reset(revision)
 		r.objects.clear()
 	}
 }
@@ -319,7 +319,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	}
 	rs.origin = base
 	for _, r := range *rs.byPath.Load() {
-		r.history.prepend(base, to, before[r])
+		r.buffer.prepend(base, to, before[r])
 	}
 }
 

@@ -21,25 +21,25 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// If the resource is cached again later, its new event [history] must start after the events that are dropped
+		// If the resource is cached again later, its new [eventBuffer] must start after the events that are dropped
 		// here.
-		rs.origin = max(rs.origin, r.history.retire())
+		rs.origin = max(rs.origin, r.buffer.retire())
 		r.objects.clear()
 	}
 	rs.byPath.Store(&kept)
 }
 
 // activity counts the events and reads of r.
-func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.history.end.Load() }
+func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.buffer.end.Load() }
 
-// retire drops all events and disables the history permanently. It returns an upper bound on the revisions of
+// retire drops all events and disables the buffer permanently. It returns an upper bound on the revisions of
 // the dropped events.
-func (h *history) retire() (last int64) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.dropLocked(len(h.events) - h.head)
-	// This event history gets no further events, but a reader may still have a pointer to it. Move its start past all
+func (b *eventBuffer) retire() (last int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.dropLocked(len(b.events) - b.head)
+	// This event buffer gets no further events, but a reader may still have a pointer to it. Move its start past all
 	// revisions, so that further reads fail.
-	last, h.start = h.start, math.MaxInt64
+	last, b.start = b.start, math.MaxInt64
 	return last
 }

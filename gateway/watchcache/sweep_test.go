@@ -63,8 +63,8 @@ func TestSweepLosesNoEvent(t *testing.T) {
 	require.Nil(t, r.hub.resources.get([]byte("p/")))
 	require.Zero(t, r.hub.resources.bytes.Load())
 	r.put("p/a=2")
-	_, ok := held.history.read(3, 1, nil)
-	require.False(t, ok, "the retired history lacks revision 3")
+	_, ok := held.buffer.read(3, 1, nil)
+	require.False(t, ok, "the retired buffer lacks revision 3")
 	for range 2 * segmentBatches {
 		r.put("x=0")
 	}

@@ -302,13 +302,13 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 	cfg := watchcache.Config{Registerer: env.Registry}
 	if c.WatchCache {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
-		cfg.HistoryEvents = c.WatchCacheSize
-		if cfg.HistoryEvents == 0 {
-			cfg.HistoryEvents = -1 // watchcache treats 0 as its default size; -1 disables its per-resource cache.
+		cfg.BufferEvents = c.WatchCacheSize
+		if cfg.BufferEvents == 0 {
+			cfg.BufferEvents = -1 // watchcache treats 0 as its default size; -1 disables its per-resource cache.
 		}
-		cfg.HistorySizes = map[string]int{}
+		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
-			cfg.HistorySizes[prefix.Join(n.Path)+"/"] = n.N
+			cfg.BufferSizes[prefix.Join(n.Path)+"/"] = n.N
 		}
 	}
 	return watchcache.NewHub(cfg)

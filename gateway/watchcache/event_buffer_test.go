@@ -24,9 +24,9 @@ func revisionsOf(events []*Event) (revisions []int64) {
 	return revisions
 }
 
-func TestHistory(t *testing.T) {
+func TestEventBuffer(t *testing.T) {
 	var total atomic.Int64
-	h := &history{maxEvents: 5, start: 10, total: &total, historyTotal: new(atomic.Int64)}
+	h := &eventBuffer{maxEvents: 5, start: 10, total: &total, bufferTotal: new(atomic.Int64)}
 	read := func(from int64) []int64 {
 		events, ok := h.read(from, 100, nil)
 		if !ok {
@@ -60,7 +60,7 @@ func TestHistory(t *testing.T) {
 	require.Equal(t, h.end.Load(), h.oldest()+5)
 
 	// prepend adds older events from the store, but only as many as fit.
-	full := &history{maxEvents: 4, start: 10, total: new(atomic.Int64), historyTotal: new(atomic.Int64)}
+	full := &eventBuffer{maxEvents: 4, start: 10, total: new(atomic.Int64), bufferTotal: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))
 	require.EqualValues(t, 10, full.start, "prepend must not leave a gap at revision 10")
@@ -82,8 +82,8 @@ func TestHistory(t *testing.T) {
 	require.Empty(t, read(41))
 }
 
-// A revision is delivered whole, even if its events do not all fit into one read of the resource's history.
-func TestReadHistory(t *testing.T) {
+// A revision is delivered whole, even if its events do not all fit into one read of the resource's buffer.
+func TestReadBuffer(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, WindowEvents: 1, WindowBytes: 1, Resources: oneResource{}})
 	r.put("p/a=1", "p/b=2 p/c=2 p/d=2 p/e=2 p/f=2 p/g=2", "p/b=3 p/c=3 p/d=3 p/e=3 p/f=3 p/g=3", "p/a=4")
 	for range 2 * segmentBatches {
@@ -99,10 +99,10 @@ func TestReadHistory(t *testing.T) {
 		"p/@4: 4:p/b=3 4:p/c=3 4:p/d=3 4:p/e=3 4:p/f=3 4:p/g=3",
 		"p/@517: 5:p/a=4",
 	}, got)
-	// Most events in the history do not match this watcher's key.
+	// Most events in the buffer do not match this watcher's key.
 	r.add(s, "p/g", "", 2)
 	require.Equal(t, []string{"p/g@3: 3:p/g=2", "p/g@517: 4:p/g=3"}, r.drain(s))
-	require.Positive(t, r.hub.caughtUpHistory.Load())
+	require.Positive(t, r.hub.caughtUpBuffer.Load())
 	require.Zero(t, r.hub.caughtUpStore.Load())
 }
 

@@ -1,0 +1,152 @@
+package watchcache
+
+import (
+	"sort"
+	"sync"
+	"sync/atomic"
+)
+
+// eventBuffer holds the recent events of one resource, in order. The [window] is shared by all resources, so a busy
+// resource can push the events of a quiet one out of the window. The quiet resource's buffer then still has them.
+type eventBuffer struct {
+	maxEvents int
+	// total points to resources.bytes, the memory counter of the whole cache. The buffer adds its own size to it.
+	total *atomic.Int64
+	// bufferTotal points to a shared counter: the size of all buffers.
+	bufferTotal *atomic.Int64
+
+	// mu guards the fields below. The atomic fields may be read without it. No other lock is taken while mu is held,
+	// and it is held only briefly.
+	mu sync.Mutex
+	// events[head:] are the retained events. Each has a sequence number: first, first+1 and so on.
+	events []*Event
+	head   int
+	first  int64
+	// Invariant: the buffer has every event with a revision above start.
+	start int64
+	// end is the sequence number of the next event.
+	end atomic.Int64
+	// bytes is the memory that the retained events use.
+	bytes atomic.Int64
+}
+
+// add appends events, and drops the oldest ones beyond b.maxEvents. It is called only while Hub.publishMu is held.
+func (b *eventBuffer) add(events []*Event) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.events = append(b.events, events...)
+	b.end.Add(int64(len(events)))
+	b.growLocked(bytesOf(events))
+	b.dropLocked(len(b.events) - b.head - b.maxEvents)
+}
+
+// shrink drops the older half of the events. It returns false if the buffer was already empty.
+func (b *eventBuffer) shrink() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := len(b.events) - b.head
+	b.dropLocked((n + 1) / 2)
+	return n > 0
+}
+
+func (b *eventBuffer) growLocked(delta int64) {
+	b.bytes.Add(delta)
+	b.total.Add(delta)
+	b.bufferTotal.Add(delta)
+}
+
+func bytesOf(events []*Event) (n int64) {
+	for _, e := range events {
+		n += int64(e.bytes)
+	}
+	return n
+}
+
+// dropLocked drops the n oldest events, if n is positive.
+func (b *eventBuffer) dropLocked(n int) {
+	if n <= 0 {
+		return
+	}
+	old := b.events[b.head : b.head+n]
+	b.growLocked(-bytesOf(old))
+	b.start = old[n-1].revision
+	clear(old)
+	b.head += n
+	b.first += int64(n)
+	if b.head > len(b.events)/2 {
+		kept := copy(b.events, b.events[b.head:])
+		clear(b.events[kept:])
+		b.events, b.head = b.events[:kept], 0
+	}
+}
+
+// reset drops all cached events of the resource. From then on, b covers only the revisions above the given one.
+func (b *eventBuffer) reset(revision int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.dropLocked(len(b.events) - b.head)
+	b.start = revision
+}
+
+// prepend inserts the events of the revisions (base, to] before the oldest event in b, unless that would leave a gap.
+func (b *eventBuffer) prepend(base, to int64, events []*Event) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.start != to {
+		return
+	}
+	if over := min(len(events)+len(b.events)-b.head-b.maxEvents, len(events)); over > 0 {
+		base, events = events[over-1].revision, events[over:]
+	}
+	b.events, b.head = append(events[:len(events):len(events)], b.events[b.head:]...), 0
+	b.first -= int64(len(events))
+	b.start = base
+	b.growLocked(bytesOf(events))
+}
+
+// fromLocked returns the index in b.events of the first event at or above revision. ok is false if the buffer no
+// longer reaches back that far.
+func (b *eventBuffer) fromLocked(revision int64) (at int, ok bool) {
+	if revision <= b.start {
+		return 0, false
+	}
+	rest := b.events[b.head:]
+	return b.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
+}
+
+// read appends up to n events to dst, starting at revision. ok is false if the buffer no longer reaches back that far.
+func (b *eventBuffer) read(revision int64, n int, dst []*Event) (events []*Event, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	at, ok := b.fromLocked(revision)
+	if !ok {
+		return dst, false
+	}
+	return append(dst, b.events[at:min(at+n, len(b.events))]...), true
+}
+
+// readFromSeq appends events to dst, starting at sequence number seq. ok is false if that event has been dropped.
+func (b *eventBuffer) readFromSeq(seq int64, dst []*Event) (events []*Event, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if seq < b.first {
+		return dst, false
+	}
+	return append(dst, b.events[b.head+int(seq-b.first):]...), true
+}
+
+// seqAfter returns the sequence number of the first event above revision. ok is false if that event may have been
+// dropped.
+func (b *eventBuffer) seqAfter(revision int64) (number int64, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	at, ok := b.fromLocked(revision + 1)
+	return b.first + int64(at-b.head), ok
+}
+
+// oldest returns the sequence number of the oldest retained event.
+func (b *eventBuffer) oldest() int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.first
+}
