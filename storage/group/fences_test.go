@@ -201,7 +201,7 @@ func TestHold(t *testing.T) {
 	require.Len(t, a.group.queue, 1)
 
 	// Change the group as a multi-group transaction would.
-	a.line.BeginMultiGroup(0b10)
+	a.line.SetMultiGroupScope(0b10)
 	rev := a.line.NextMultiGroup()
 	require.EqualValues(t, 3, rev)
 	e := mvcc.NewEffects(nil)
@@ -271,7 +271,7 @@ func TestDecisionsAndCompletions(t *testing.T) {
 	defer c.end()
 	epoch := a.seq.epoch
 	a.hold(epoch)
-	a.line.BeginMultiGroup(0b10)
+	a.line.SetMultiGroupScope(0b10)
 	submit := func(kind Kind, id uint64, effects, others string) (index uint64) {
 		a.group.Submit(epoch, kind, id, []byte(effects), []byte(others), func(i uint64) { index = i })
 		a.turn()

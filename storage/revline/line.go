@@ -225,17 +225,17 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// BeginMultiGroup declares which groups the multi-group requests may change. Until SettleMultiGroup is called, the
+// SetMultiGroupScope declares which groups the multi-group requests may change. Until SettleMultiGroup is called, the
 // revisions of these requests count as unapplied in those groups. This covers both outstanding and later requests.
 // Each call replaces the previous set of groups.
-func (l *Line) BeginMultiGroup(groups mvcc.GroupSet) {
+func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.multiGroups = groups
 }
 
 // NextMultiGroup allocates the next revision for a multi-group request. Until SettleMultiGroup is called, the revision
-// counts as not yet applied in each group that was passed to BeginMultiGroup.
+// counts as not yet applied in each group that was passed to SetMultiGroupScope.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -161,7 +161,7 @@ func TestMultiGroup(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
 	require.EqualValues(t, 2, r.next(2))
-	r.BeginMultiGroup(0b0110)
+	r.SetMultiGroupScope(0b0110)
 	require.EqualValues(t, 3, r.NextMultiGroup())
 	require.EqualValues(t, 4, r.NextMultiGroup())
 	require.EqualValues(t, 5, r.next(2))
@@ -313,7 +313,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.Equal(t, [2]int64{21, 21}, r.at())
 
 	r.begin(t, 3)
-	r.BeginMultiGroup(0b0110)
+	r.SetMultiGroupScope(0b0110)
 	require.EqualValues(t, 22, r.NextMultiGroup())
 	r.apply(0, 22)
 	r.End()
@@ -695,7 +695,7 @@ func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revisi
 func TestNextMultiGroupAt(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
-	r.BeginMultiGroup(0b1110)
+	r.SetMultiGroupScope(0b1110)
 	r.NextMultiGroupAt(2)
 	r.NextMultiGroupAt(9)
 	r.apply(0, 2)

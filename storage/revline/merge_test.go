@@ -294,7 +294,7 @@ func TestSequencersPublish(t *testing.T) {
 						for _, g := range groups {
 							changed = changed.With(mvcc.GroupID(g + 1))
 						}
-						h.line.BeginMultiGroup(changed)
+						h.line.SetMultiGroupScope(changed)
 						require.Equal(t, handedOut, h.line.NextMultiGroup())
 						multiGroup = handedOut
 					}

@@ -169,7 +169,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	// release MEMBER GROUP... tells the member that core has applied its part of a multi-group transaction. The
 	// named groups have not applied their parts yet.
 	case "release":
-		m.line.BeginMultiGroup(s.set(args))
+		m.line.SetMultiGroupScope(s.set(args))
 
 	// settle MEMBER tells the member that all groups have applied their parts.
 	case "settle":
@@ -351,7 +351,7 @@ func (m *scriptMember) next(keys []string) {
 	if g, ok := groups.Only(); ok {
 		rev = m.line.Next(g)
 	} else {
-		m.line.BeginMultiGroup(groups)
+		m.line.SetMultiGroupScope(groups)
 		rev = m.line.NextMultiGroup()
 	}
 	for g, keys := range parts {

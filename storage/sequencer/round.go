@@ -191,7 +191,7 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 		rd.calls = nil // Evaluation stays paused in all groups until the caller of Pause resumes it.
 		return
 	}
-	s.cfg.Line.BeginMultiGroup(rd.groups)
+	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.evaluating = true
 	calls := slices.Clone(rd.calls)
 	// Evaluation may take long, so use another goroutine. The caller is a group's loop, which must not block.
@@ -340,7 +340,7 @@ func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that only the other groups have
 	// yet to apply their revisions.
-	s.cfg.Line.BeginMultiGroup(rd.groups)
+	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
 
