@@ -101,8 +101,11 @@ func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) err
 		payload = append(payload, chunk...)
 	}
 	msg := &raftpb.Message{}
-	if err := proto.Unmarshal(payload, msg); err != nil || msg.GetTo() != rt.id.MemberID {
-		return errors.New("member: a received raft message is malformed or is addressed to another member")
+	if err := proto.Unmarshal(payload, msg); err != nil {
+		return fmt.Errorf("member: cannot decode a raft message: %w", err)
+	}
+	if msg.GetTo() != rt.id.MemberID {
+		return fmt.Errorf("member: received a raft message for another member, %s", FormatID(msg.GetTo()))
 	}
 	rt.backend.replicas[place].Step(msg)
 	return nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"time"
 
@@ -177,9 +178,15 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the header of the received snapshot is too short")
 	}
 	i := int(binary.BigEndian.Uint16(header)) - int(mvcc.CoreGroup)
+	if i < 0 || i >= len(rt.backend.replicas) {
+		return fmt.Errorf("member: received a snapshot for the unknown group %d", binary.BigEndian.Uint16(header))
+	}
 	msg := &raftpb.Message{}
-	if err := proto.Unmarshal(header[2:], msg); err != nil || i < 0 || i >= len(rt.backend.replicas) || msg.GetTo() != rt.id.MemberID {
-		return errors.New("member: the header of a received snapshot is malformed or is addressed to the wrong group or member")
+	if err := proto.Unmarshal(header[2:], msg); err != nil {
+		return fmt.Errorf("member: cannot decode the header of a snapshot: %w", err)
+	}
+	if msg.GetTo() != rt.id.MemberID {
+		return fmt.Errorf("member: received a snapshot for another member, %s", FormatID(msg.GetTo()))
 	}
 	switch msg.GetType() {
 	case raftpb.MsgSnap:

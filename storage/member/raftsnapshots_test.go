@@ -1,0 +1,44 @@
+package member
+
+import (
+	"encoding/binary"
+	"io"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// TestRefusedTransfers checks that the error for an invalid snapshot or long message names the cause.
+func TestRefusedTransfers(t *testing.T) {
+	m := newMember(Config{})
+	m.id.MemberID = 1
+	m.backend.replicas = []*replica{{id: mvcc.CoreGroup}}
+
+	garbage := []byte{0xff}
+	misaddressed, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: new(uint64(0xab))})
+	require.NoError(t, err)
+
+	snapshot := func(g mvcc.GroupID, msg []byte) error {
+		header := append(binary.BigEndian.AppendUint16(nil, uint16(g)), msg...)
+		return m.transport.receiveSnapshot(t.Context(), 2, header, nil)
+	}
+	require.ErrorContains(t, snapshot(mvcc.CoreGroup+1, misaddressed), "unknown group")
+	require.ErrorContains(t, snapshot(mvcc.CoreGroup, garbage), "cannot decode the header")
+	require.ErrorContains(t, snapshot(mvcc.CoreGroup, misaddressed), "for another member, ab")
+
+	long := func(msg []byte) error {
+		return m.transport.receiveLong(0, func() (chunk []byte, err error) {
+			if msg == nil {
+				return nil, io.EOF
+			}
+			chunk, msg = msg, nil
+			return chunk, nil
+		})
+	}
+	require.ErrorContains(t, long(garbage), "cannot decode a raft message")
+	require.ErrorContains(t, long(misaddressed), "for another member, ab")
+}
