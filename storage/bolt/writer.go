@@ -139,7 +139,7 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case !w.inBucket || w.out != nil:
 		return errors.New("bolt: Writer.Reserve was called outside a bucket, or outside the planning pass (Plan)")
 	case maxKey > maxReserveKey:
-		return fmt.Errorf("bolt: cannot reserve pages: a key length of %d bytes exceeds the limit", maxKey)
+		return fmt.Errorf("bolt: cannot reserve pages for keys of %d bytes; the limit is %d", maxKey, maxReserveKey)
 	}
 	// Reserve enough leaf pages for the worst case, in which a page loses its header and 1/maxWaste of its space. The
 	// last leaf may be almost empty.
