@@ -158,13 +158,10 @@ func (r *Replay) sort() error {
 		if c.Unknown || c.Err != nil {
 			continue
 		}
-		low, high := r.bounds.revisionRange(c)
+		low, _ := r.bounds.revisionRange(c)
 		if c.Result.Revision < low {
 			return fmt.Errorf("sim: a call returned a lower revision than an earlier call\nlater call:\n%s\nearlier call:\n%s",
 				c, r.bounds.newestBefore(c))
-		}
-		if c.Result.Revision > high {
-			return fmt.Errorf("sim: this call returned a revision that is too high for the writes started before it ended:\n%s", c)
 		}
 		if !changes(c.Op, c.Result) {
 			continue
