@@ -73,19 +73,19 @@ type pageMoment struct {
 	// history starts.
 	Lacks bool
 	Since *historypb.Head
-	// Action and Fields are the URL path and the query parameters of the page's "Back to now" link.
+	// Action and Query are the URL path and the query parameter of the page's "Back to now" link.
 	Action string
-	Fields []field
+	Query  field
 
 	moment member.Moment
 }
 
 type field struct{ Name, Value string }
 
-func (c *console) parsePageMoment(r *http.Request, action string, fields ...field) (pageMoment, error) {
+func (c *console) parsePageMoment(r *http.Request, action string, query field) (pageMoment, error) {
 	text := strings.TrimSpace(r.URL.Query().Get("at"))
 	m, err := c.momentOf(text)
-	t := pageMoment{At: text, Action: Path + action, Fields: fields, moment: m}
+	t := pageMoment{At: text, Action: Path + action, Query: query, moment: m}
 	if m == (member.Moment{}) {
 		t.At = ""
 	} else if m.Revision == 0 {
