@@ -9,12 +9,11 @@
 package backuppb
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -423,7 +422,7 @@ func (x *File) GetSha256() []byte {
 	return nil
 }
 
-// Mark identifies a revision of one history. Clients pass it back unchanged.
+// Mark identifies a revision, and distinguishes it from the same number after a restore. Clients pass it back unchanged.
 type Mark struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Revision      int64                  `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`

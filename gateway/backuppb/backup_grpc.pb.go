@@ -40,7 +40,7 @@ type BackupClient interface {
 	// A file ends after as many bytes as its size says.
 	Create(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CreateRequest, CreateResponse], error)
 	// Changes sends the change set (storage/backup/changes.go) from a mark to the newest revision.
-	// It fails with ABORTED if the cluster's history does not contain the mark, and with
+	// It fails with ABORTED if the mark is not a revision of this cluster, and with
 	// OUT_OF_RANGE if a compaction has freed some of the changes and allow_gap is false.
 	Changes(ctx context.Context, in *ChangesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangesResponse], error)
 }
@@ -100,7 +100,7 @@ type BackupServer interface {
 	// A file ends after as many bytes as its size says.
 	Create(grpc.BidiStreamingServer[CreateRequest, CreateResponse]) error
 	// Changes sends the change set (storage/backup/changes.go) from a mark to the newest revision.
-	// It fails with ABORTED if the cluster's history does not contain the mark, and with
+	// It fails with ABORTED if the mark is not a revision of this cluster, and with
 	// OUT_OF_RANGE if a compaction has freed some of the changes and allow_gap is false.
 	Changes(*ChangesRequest, grpc.ServerStreamingServer[ChangesResponse]) error
 	mustEmbedUnimplementedBackupServer()
