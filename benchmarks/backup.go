@@ -176,7 +176,7 @@ func (r backupRun) awaitFollower(ctx context.Context) error {
 func (r backupRun) command(name string, cmd *exec.Cmd) error {
 	return r.addRow(name, cmd, func() error {
 		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%v: %w: %s", cmd.Args, err, out)
+			return fmt.Errorf("command %v failed: %w; output: %s", cmd.Args, err, out)
 		}
 		return nil
 	})

@@ -234,7 +234,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 		first := time.Since(began)
 		text, err := io.ReadAll(a.Body)
 		if err = errors.Join(err, a.Body.Close()); err == nil && a.StatusCode != http.StatusOK {
-			err = fmt.Errorf("%s returned %s: %.500s", at, a.Status, text)
+			err = fmt.Errorf("GET %s failed with status %s: %.500s", at, a.Status, text)
 		}
 		if err != nil || !bytes.Contains(text, []byte(placeholder)) {
 			return first, err

@@ -160,7 +160,7 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 			}
 			quiet := &pb.WatchCreateRequest{Key: fmt.Appendf(nil, "/registry/benchmark/quiet/%08d", watchers)}
 			if _, err := raw.Watch(ctx, conn, quiet); err != nil {
-				return fmt.Errorf("watcher %d: %w", watchers, err)
+				return fmt.Errorf("cannot start watcher %d: %w", watchers, err)
 			}
 		}
 		s := growthSheet("watchers", "the number of watchers of other keys")

@@ -85,7 +85,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 				continue
 			}
 			if err != nil {
-				return fmt.Errorf("workload %s failed with connections/clients %s: %w", load.Name, shape, err)
+				return fmt.Errorf("workload %s (connections/clients: %s) failed: %w", load.Name, shape, err)
 			}
 			t.add(loadSheet(t.plan, load), shape.String(), s)
 			if load.Writes {

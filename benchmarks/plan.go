@@ -219,7 +219,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		}
 	}
 	if p.fill < p.value {
-		return errors.New("-fill (total bytes) must not be less than -value (bytes per value)")
+		return errors.New("-fill must be at least as large as -value")
 	}
 	return nil
 }

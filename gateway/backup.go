@@ -105,8 +105,9 @@ func (b *backupSender) sendAll() error {
 		last := -1
 		for _, w := range wanted.Wanted {
 			if uint64(w) >= uint64(announced) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: invalid file index %d in the backup request: "+
-					"it must be less than %d (the number of files) and greater than %d (the previous index)", w, announced, last)
+				return status.Errorf(codes.InvalidArgument, "pebbledash: the backup request has an invalid file "+
+					"index: got %d, want less than the file count %d and greater than the previous index %d",
+					w, announced, last)
 			}
 			last = int(w)
 			if err := b.send(files[w]); err != nil {
@@ -147,7 +148,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 		}
 		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])
 		if err != nil {
-			return fmt.Errorf("cannot read the last %[2]d bytes of %[1]s: %[3]w", f.Name, left, err)
+			return fmt.Errorf("cannot read the remaining %d bytes of file %s: %w", left, f.Name, err)
 		}
 		// Send copies the chunk, so b.buf can be reused.
 		if err := b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Chunk{Chunk: b.buf[:n]}}); err != nil {

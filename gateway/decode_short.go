@@ -14,7 +14,7 @@ import (
 
 // errTooLargeForAsync means that a request needs the generic protobuf decoder, but is larger than maxAsyncBytes. That
 // decoder would copy the whole request, and so delay the goroutine that reads the connection.
-var errTooLargeForAsync = errors.New("gateway: the request is too large to decode on the goroutine that reads the connection")
+var errTooLargeForAsync = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
 // The decode functions below do not copy: the keys and values of the decoded request point into the input. They reject
 // any input that the protobuf decoder rejects. They may also return errTooLargeForAsync.

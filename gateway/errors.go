@@ -45,7 +45,8 @@ var translations = [...]translation{
 	{evaluate.ErrInternal, errInternal},
 	{evaluate.ErrMirroring, errMirroring},
 	{evaluate.ErrNotMirroring, status.Error(codes.FailedPrecondition, "pebbledash: no migration is running")},
-	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: earlier changes from the migration's source cluster are missing")},
+	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: the migration request would skip "+
+		"revisions that have not been copied from the source cluster")},
 	{group.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 	{group.ErrLeaderChanged, rpctypes.ErrGRPCLeaderChanged},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},
@@ -55,8 +56,9 @@ var translations = [...]translation{
 		"64 MiB must be sent directly to the leader")},
 	{group.ErrTooLarge, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 1 GiB of keys and values "+
 		"may be changed in one request; delete a smaller range")},
-	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: at most 48 MiB of keys and values "+
-		"may be changed in one request until all members have been upgraded; delete a smaller range")},
+	{group.ErrTooLargeYet, status.Error(codes.InvalidArgument, "pebbledash: request is too large: "+
+		"until all members are upgraded, one request can change at most 48 MiB of keys and values; "+
+		"delete a smaller range")},
 	{evaluate.ErrAnswerTooLong, errAnswerTooLong},
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
 	{revline.ErrEpochEnded, rpctypes.ErrGRPCLeaderChanged},

@@ -163,9 +163,8 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot filter the history by namespace: the "+
-				"namespace must not contain a slash, and the key must be kube-apiserver's --etcd-prefix with a "+
-				"trailing slash, such as /registry/")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid namespace filter: want a namespace "+
+				"without slashes, and a key such as /registry/ (kube-apiserver's --etcd-prefix plus a slash)")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}
@@ -180,8 +179,8 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the interval must start and end at "+
-			"a revision of 0 or more, or a time in 1970 or later")
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the interval has an invalid start "+
+			"or end: want a non-negative revision or Unix time")
 	}
 	at := member.Moment{Revision: m.GetRevision()}
 	if _, ok := m.At.(*historypb.Moment_Time); ok {

@@ -33,7 +33,8 @@ const grpcDefaultLimit = 4 << 20
 
 // errPaddingExceedsLimit means that padding (see [appendPadding]) would make an answer larger than grpcDefaultLimit,
 // although the answer itself might fit. Such an answer is built in memory instead, where it needs no padding.
-var errPaddingExceedsLimit = errors.New("gateway: cannot send the range response in parts: the padding that this adds would exceed gRPC's default message size limit")
+var errPaddingExceedsLimit = errors.New("gateway: the padded range response would exceed " +
+	"gRPC's default message size limit")
 
 // mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
 // they need all keys first. Ranges without values are never treated as long.

@@ -165,8 +165,8 @@ func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, mi
 func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest) (*migrationpb.StatusResponse, error) {
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
-		return nil, status.Error(codes.InvalidArgument, "pebbledash: cannot begin the migration: the source's cluster ID "+
-			"is missing, the source's name is too long, or the base revision is negative")
+		return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request to begin a migration: "+
+			"want a source cluster ID, a source name within the length limit, and a non-negative base revision")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")

@@ -22,7 +22,7 @@ const changePatience = 2 * time.Minute
 func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
 	out, err := exec.CommandContext(ctx, binary, args...).Output()
 	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) {
-		return nil, fmt.Errorf("%s %s: %s", binary, strings.Join(args, " "), failed.Stderr)
+		return nil, fmt.Errorf("command \"%s %s\" failed: %s", binary, strings.Join(args, " "), failed.Stderr)
 	}
 	return out, err
 }

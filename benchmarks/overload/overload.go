@@ -86,7 +86,7 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	run, ok := map[string]func(context.Context, *client) error{Nodes: renew, Storm: storm, Lists: list}[args[0]]
 	if !ok {
-		return fmt.Errorf("there are no clients of kind %q", args[0])
+		return fmt.Errorf("unknown client kind %q", args[0])
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"

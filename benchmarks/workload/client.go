@@ -120,7 +120,7 @@ func (c *client) get(ctx context.Context, size, i int) error {
 		return err
 	}
 	if len(r.Kvs) != 1 || len(r.Kvs[0].Value) != size {
-		return fmt.Errorf("key %s is missing, or its value has the wrong size", c.key)
+		return fmt.Errorf("reading key %s did not return a value of the expected size", c.key)
 	}
 	return nil
 }
@@ -163,7 +163,7 @@ func (c *client) beginTxn(ctx context.Context) error {
 
 // errCompare aborts the run when a transaction's comparison fails. Such a transaction writes nothing, so counting it
 // would inflate the result.
-var errCompare = errors.New("the comparison in a transaction failed, although no other client writes that key")
+var errCompare = errors.New("a transaction's comparison failed on a key that only this client writes")
 
 func (c *client) txn(ctx context.Context, size int) error {
 	i := c.random.IntN(txnKeys)

@@ -142,7 +142,7 @@ func New(cfg Config) (*Limiter, error) {
 	for _, limit := range cfg.Resources {
 		path := strings.TrimSuffix(limit.Path, "/")
 		if path == otherName {
-			return nil, fmt.Errorf("admission: %q cannot have its own limit: the name is reserved", otherName)
+			return nil, fmt.Errorf("admission: cannot set a limit for resource %q: the name is reserved", otherName)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
 			return nil, fmt.Errorf("admission: conflicting request limits are set for %s", path)

@@ -772,7 +772,7 @@ func TestResourceCalledOther(t *testing.T) {
 	limits, err := ParseResourceLimits("other#3")
 	require.NoError(t, err)
 	_, err = New(Config{Resources: limits})
-	require.ErrorContains(t, err, "\"other\" cannot have its own limit")
+	require.ErrorContains(t, err, "cannot set a limit for resource \"other\"")
 }
 
 // A huge Limit in a range request does not overflow the seat count.

@@ -35,7 +35,7 @@ const (
 )
 
 // errTooLarge means that a revision does not fit into one batch. It cannot be split, because a revision is atomic.
-var errTooLarge = errors.New("too large to migrate")
+var errTooLarge = errors.New("the revision is too large to migrate")
 
 // sentBatch describes a batch in flight.
 type sentBatch struct {
@@ -228,8 +228,9 @@ func (b *batch) receive(sendErr error) error {
 			// The oversized revision must be the last one in the refused batch: it filled the batch, so no later
 			// revision was added.
 			revision := b.sent[0].lastRevision
-			return fmt.Errorf("revision %d of the source is %w; if it deletes many keys, compact the source at "+
-				"revision %d or later (etcdctl compact --physical), then run this command again (destination: %w)",
+			return fmt.Errorf("source revision %d: %w; if it deletes many keys, compact the source at "+
+				"revision %d or later (etcdctl compact --physical), then run this command again; "+
+				"the destination reported: %w",
 				revision, errTooLarge, revision+spreadRevisions, err)
 		}
 		if err != nil {

@@ -163,7 +163,7 @@ func TestTooLargeRevision(t *testing.T) {
 		stream.isClosed = isClosed
 		require.NoError(t, b.startRevision(t.Context(), 3))
 		err := b.drain(t.Context())
-		require.ErrorContains(t, err, "revision 3 of the source is too large")
+		require.ErrorContains(t, err, "source revision 3: the revision is too large")
 		require.ErrorContains(t, err, "compact the source at revision 103 or later")
 		require.False(t, isTransient(err))
 	}

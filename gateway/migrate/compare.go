@@ -49,7 +49,9 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		}
 	}
 	if got.Hash != want.Hash {
-		return 0, 0, fmt.Errorf("the destination differs from the source: at revision %d (compacted at %d) the destination's hash is %x, but the source's is %x; do not switch to the destination: empty it, and start the migration again",
+		return 0, 0, fmt.Errorf("the destination differs from the source at revision %d (compact revision %d): "+
+			"got hash %x, want %x; do not switch clients to the destination; "+
+			"delete the destination's data and start the migration again",
 			revision, m.compacted, got.Hash, want.Hash)
 	}
 	return got.Hash, max(got.CompactRevision, 0), nil

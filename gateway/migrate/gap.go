@@ -81,7 +81,8 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	}
 	for key, revision := range g.snapshotKeys {
 		if revision <= at && revision != have[key] {
-			return nil, fmt.Errorf("key %q has revision %d in the source, which differs from the copy in the destination: %w", key, revision, errRestored)
+			return nil, fmt.Errorf("key %q has revision %d in the source, but not in the destination: %w",
+				key, revision, errRestored)
 		}
 	}
 	m.batch.gapEnd = compacted

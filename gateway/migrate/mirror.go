@@ -332,10 +332,10 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	case lost > 0:
-		return fmt.Errorf("%w at revision %d; the source has later writes that were not copied (revisions lost: %d)",
+		return fmt.Errorf("%w; the source's writes after revision %d were not copied (revisions lost: %d)",
 			ErrFinished, st.FinishedRevision, lost)
 	}
-	return fmt.Errorf("%w at revision %d, so there is nothing left to mirror", ErrFinished, st.FinishedRevision)
+	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
 // forwardCompaction asks the destination to compact at the source's compacted revision, as part of the current batch.

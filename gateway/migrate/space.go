@@ -31,5 +31,5 @@ func noSpaceError(why string) error {
 	if why == "" {
 		return nil
 	}
-	return fmt.Errorf("the destination has no room: %s", why)
+	return fmt.Errorf("the destination cluster is low on storage quota: %s", why)
 }

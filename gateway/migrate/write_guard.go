@@ -40,7 +40,8 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrSourceWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
-		return fmt.Errorf("%w (the source changed after revision %d, and those changes are already compacted)", ErrSourceWritten, g.head)
+		return fmt.Errorf("%w (cannot check the source's changes after revision %d, because they have been compacted)",
+			ErrSourceWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}

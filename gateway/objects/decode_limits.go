@@ -30,7 +30,8 @@ const (
 
 var (
 	// ErrTooComplex is returned if decoding a value would take too much time or memory.
-	ErrTooComplex = errors.New("the object has too many fields, is nested too deeply, or has an extremely large or long number")
+	ErrTooComplex = errors.New("the object is too complex to decode: " +
+		"it exceeds a limit on field count, nesting depth or number size")
 
 	errMalformed = errors.New("malformed protobuf")
 )

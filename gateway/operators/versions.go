@@ -219,7 +219,7 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		}
 	}
 	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
-		return errors.New("the objectName selector requires the resource selector, and cannot contain a slash")
+		return errors.New("invalid objectName selector: want a name without a slash, together with a resource selector")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
 		return errors.New("the resource is cluster-scoped: use --all-namespaces")
@@ -262,7 +262,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 			q.changed, err = strconv.ParseBool(r.Value)
 		case "metadata.namespace":
 			if r.Value != q.namespace {
-				err = errors.New("the value must match the namespace in the request's path")
+				err = errors.New("the field selector and the request path must name the same namespace")
 			}
 		default:
 			err = errors.New("this field is not supported in a field selector")

@@ -71,7 +71,8 @@ func cutTerm(text string) (term, rest string, err error) {
 	}
 	quoted, err := strconv.QuotedPrefix(text)
 	if err != nil {
-		return "", "", errors.New(`a quoted term has no closing quote or has an invalid escape; inside quotes, write \" for a quote and \\ for a backslash`)
+		return "", "", errors.New(`a quoted search term is malformed: it must end with ", ` +
+			`and any " or \ inside it must be escaped with \`)
 	}
 	term, err = strconv.Unquote(quoted)
 	return term, text[len(quoted):], err

@@ -36,7 +36,7 @@ const (
 	stepEmpty
 )
 
-var errDrained = errors.New("transport: the server has stopped, and all calls were answered")
+var errDrained = errors.New("transport: the connection was closed by a graceful shutdown")
 
 func (cl *closing) refuses() bool { return cl.step >= stepRefusing }
 

@@ -191,6 +191,6 @@ func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
 }
 
 var (
-	errHeaderSent = status.Error(codes.Internal, "transport: the header was already sent, or the call has ended")
+	errHeaderSent = status.Error(codes.Internal, "transport: the call's metadata can no longer be changed or sent")
 	errHeaderList = status.Error(codes.Internal, "transport: the metadata is larger than the client accepts")
 )

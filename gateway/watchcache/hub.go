@@ -328,7 +328,7 @@ func (h *Hub) preload() {
 }
 
 // errEventsTooLarge reports that events exceed their memory limit.
-var errEventsTooLarge = errors.New("watchcache: the events read from the store exceed their memory limit")
+var errEventsTooLarge = errors.New("watchcache: the events read from the store are too large to cache")
 
 // readChanges returns the events of the revisions [from, to] from the store, and their total size. It fails with
 // errEventsTooLarge if the size exceeds maxBytes.

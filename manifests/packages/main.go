@@ -88,7 +88,8 @@ func (r *release) make() error {
 // check validates the configuration before anything is built.
 func (r *release) check() error {
 	if !slices.Contains(r.archs, runtime.GOARCH) {
-		return fmt.Errorf("-archs must include this machine's architecture, %s, because the build runs that binary to generate the man page", runtime.GOARCH)
+		return fmt.Errorf("-archs must include this machine's architecture (%s): "+
+			"generating the man page needs a binary that runs here", runtime.GOARCH)
 	}
 	for _, arch := range r.archs {
 		c, known := compilers[arch]

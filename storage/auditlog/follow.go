@@ -21,7 +21,7 @@ const (
 	cursorLen  = 8
 )
 
-var errBadCursor = errors.New("auditlog: another member sent a message without a valid position in the audit log")
+var errBadCursor = errors.New("auditlog: another member sent an audit log cursor of the wrong length")
 
 // Outbox returns the requests that come after cursor in this member's outbox, prefixed with the cursor for the next
 // call. Other members call it through [Config.Fetch] to copy the requests. The outbox holds only the requests that
@@ -98,7 +98,7 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 		cursor = answer[:cursorLen]
 		if err := l.commit(rows, key, cursor); err != nil {
 			if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
-				l.cfg.Logger.Warn("cannot store audit events from another member; retrying until they expire",
+				l.cfg.Logger.Warn("cannot store another member's audit events; retrying until the events expire",
 					"expire_after", l.cfg.CatchUp, "suppressed", skipped, "error", err)
 			}
 			return err

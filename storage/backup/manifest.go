@@ -195,7 +195,7 @@ func (m *Manifest) leastFormat() int {
 }
 
 // ErrNeedsUpgrade means that a manifest is intact, but was written in a newer format.
-var ErrNeedsUpgrade = errors.New("use a newer pebbledash")
+var ErrNeedsUpgrade = errors.New("the backup needs a newer version of pebbledash")
 
 // check validates the manifest.
 func (m *Manifest) check() error {
@@ -211,7 +211,8 @@ func (m *Manifest) check() error {
 	case m.Line != "" && m.Mark.Revision != m.Revision:
 		return fmt.Errorf("the manifest gives two different revisions for the backup: %d and %d", m.Revision, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
-		return fmt.Errorf("the manifest has an invalid revision (current %d, compacted %d)", m.Revision, m.Compacted)
+		return fmt.Errorf("the manifest's revisions are invalid: got current %d and compacted %d, "+
+			"want current >= 1 and 0 <= compacted <= current", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
 		return errors.New("the manifest lists no files")
 	}
@@ -234,7 +235,8 @@ func (m *Manifest) check() error {
 // check rejects a negative size, and names that could escape from a directory.
 func (f File) check() error {
 	if f.Name == "" || f.Name == "." || f.Name == ".." || strings.ContainsAny(f.Name+f.Generation, "/\\\x00") || f.Size < 0 {
-		return fmt.Errorf("file %q of %d bytes has an invalid name or size", f.Name, f.Size)
+		return fmt.Errorf("invalid file entry (name %q, size %d): want a plain file name and a non-negative size",
+			f.Name, f.Size)
 	}
 	return nil
 }

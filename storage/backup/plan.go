@@ -81,9 +81,9 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 // Newest fails if missing revisions (a [Hole]) make that state unreachable.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
-		return nil, fmt.Errorf("%w; the latest state is unknown because the newest backup cannot be read; "+
-			"to restore, set --at to a time or revision, or set --line to a value from the LINE column of "+
-			"\"pebbledash backup list\"", c.Damaged[c.IDs[n-1]])
+		return nil, fmt.Errorf("cannot restore the latest state, because the newest backup is unreadable: %w; "+
+			"choose a time or revision with --at, or a backup line with --line "+
+			"(see \"pebbledash backup list\")", c.Damaged[c.IDs[n-1]])
 	}
 	lines, err := c.lines(line)
 	if err != nil {
@@ -91,8 +91,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	}
 	newest := newestEnd(lines)
 	if p := newest.plan; newest.hole != nil {
-		return nil, fmt.Errorf("backup line %s is incomplete: %v; the latest restorable point is %v; "+
-			"to restore to that point, use --line=%s --at=%d",
+		return nil, fmt.Errorf("backup line %s is incomplete: %v; "+
+			"to restore the latest available point (%v), use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
 	return newest.plan, nil
@@ -168,7 +168,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("more than one backup line (an unbroken sequence of revisions) contains that time or revision: %s; "+
+	return nil, fmt.Errorf("the requested time or revision is ambiguous: it occurs in backup lines %s; "+
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 

@@ -323,7 +323,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error)
 	}
 	m, err := decodeManifest(content)
 	if err == nil && m.ID != id {
-		err = fmt.Errorf("the manifest belongs to backup %q", m.ID)
+		err = fmt.Errorf("the manifest has the wrong backup ID %q", m.ID)
 	}
 	if errors.Is(err, ErrNeedsUpgrade) {
 		// Report the backup as damaged, so that callers skip it and can still use the other backups.

@@ -262,7 +262,7 @@ func TestRefuses(t *testing.T) {
 	cfg.Dir = filepath.Join(dir, "r")
 	for _, name := range []string{"", ".", "..", "../x", "a/b", "a\x00"} {
 		_, err = create(t.Context(), cfg, content{name: "1"}, 5, epoch)
-		require.ErrorContains(t, err, "invalid name", name)
+		require.ErrorContains(t, err, "invalid file entry", name)
 	}
 	to, err := open(t, cfg).Create(t.Context())
 	require.NoError(t, err)

@@ -137,7 +137,7 @@ const maxReserveKey = 512
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Writer.Reserve was called outside a bucket, or outside the planning pass (Plan)")
+		return errors.New("bolt: Writer.Reserve must be called inside a bucket during Plan")
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: cannot reserve pages for keys of %d bytes; the limit is %d", maxKey, maxReserveKey)
 	}
@@ -204,7 +204,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	before := len(l.data)
 	l.data = value(l.data)
 	if n := len(l.data) - before; n != size {
-		w.err = fmt.Errorf("bolt: a value has %d bytes instead of %d", n, size)
+		w.err = fmt.Errorf("bolt: a value does not have its declared size: got %d bytes, want %d", n, size)
 	}
 }
 

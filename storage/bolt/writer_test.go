@@ -338,5 +338,5 @@ func TestRefused(t *testing.T) {
 	require.ErrorContains(t, bolt.Write(io.Discard, layout, func(w *bolt.Writer) error {
 		_ = w.Bucket("b")
 		return w.Put([]byte("a"), 3, func(dst []byte) []byte { return append(dst, 1) })
-	}), "bytes instead of")
+	}), "does not have its declared size")
 }

@@ -25,7 +25,7 @@ func (g *Guard) Fatal(err error) {
 func (g *Guard) Do(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		err := errors.New("a database operation ended its goroutine without returning (runtime.Goexit)")
+		err := errors.New("a database operation called runtime.Goexit")
 		defer func() {
 			if p := recover(); p != nil {
 				err = fmt.Errorf("%v", p)

@@ -74,18 +74,19 @@ func (m *Mirror) Check() error {
 			return fmt.Errorf("evaluate: migrated revision %d is out of order: the previous revision is %d", rev.Revision, last)
 		}
 		if last = rev.Revision; last > mvcc.MaxImported {
-			return fmt.Errorf("evaluate: migrated revision %d is too high", last)
+			return fmt.Errorf("evaluate: migrated revision %d exceeds the highest supported revision", last)
 		}
 		sub := int64(-1)
 		for i := range rev.Changes {
 			c := &rev.Changes[i]
 			if c.Sub <= sub || c.Sub > maxMirrorSub {
-				return fmt.Errorf("evaluate: migrated revision %d: sub-revision %d is out of range or out of order (previous: %d)",
+				return fmt.Errorf("evaluate: migrated revision %d has an invalid sub-revision %d (previous: %d)",
 					last, c.Sub, sub)
 			}
 			sub = c.Sub
 			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {
-				return fmt.Errorf("evaluate: migrated change at revision %d.%d has an empty key, or an invalid create revision or version",
+				return fmt.Errorf("evaluate: the migrated change at revision %d, sub-revision %d has an invalid "+
+					"key, create revision or version",
 					last, sub)
 			}
 		}

@@ -219,6 +219,6 @@ func TestMirrorLeavesRoomForWrites(t *testing.T) {
 		return m.Check()
 	}
 	require.NoError(t, check(mvcc.MaxImported, mvcc.MaxImported))
-	require.ErrorContains(t, check(math.MaxInt64, 1), "too high")
+	require.ErrorContains(t, check(math.MaxInt64, 1), "exceeds the highest supported revision")
 	require.ErrorContains(t, check(2, math.MaxInt64), "invalid")
 }

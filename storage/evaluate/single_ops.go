@@ -399,7 +399,7 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 }
 
 // ErrRecordsChanged means that the table has changed since the writer read it. The writer should read it again.
-var ErrRecordsChanged = errors.New("evaluate: another request changed the same internal table (such as users or alarms) after it was read")
+var ErrRecordsChanged = errors.New("evaluate: an internal table (such as users or alarms) was modified concurrently")
 
 func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]

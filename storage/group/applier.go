@@ -166,7 +166,7 @@ const maxBatchBytes = 16 << 20
 // applied. If no entries remain, it also passes response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
-		return 0, fmt.Errorf("cannot apply entry %d: the last applied entry is %d", first, before)
+		return 0, fmt.Errorf("cannot apply entry %d out of order: the last applied entry is %d", first, before)
 	}
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]

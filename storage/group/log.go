@@ -165,7 +165,8 @@ func (l *Log) Bootstrap(index, term uint64) error {
 // entry.
 func (l *Log) checkAppliedLocked(applied uint64) error {
 	if applied < l.truncated || applied > l.last {
-		return fmt.Errorf("group: the data directory is damaged: the last applied entry is %d, but the log starts after entry %d and ends at entry %d",
+		return fmt.Errorf("group: the data directory is damaged: "+
+			"applied index %d is outside the raft log's range [%d, %d]",
 			applied, l.truncated, l.last)
 	}
 	return nil

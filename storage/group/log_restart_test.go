@@ -189,7 +189,7 @@ func TestBeginEmpty(t *testing.T) {
 	// A state with applied entries does not match an empty log.
 	l = openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.BeginEmpty())
-	require.ErrorContains(t, l.log.start(1, &raftpb.ConfState{}), "the last applied entry is 1, but the log starts after entry 0 and ends at entry 0")
+	require.ErrorContains(t, l.log.start(1, &raftpb.ConfState{}), "applied index 1 is outside the raft log's range [0, 0]")
 	l.close(t)
 }
 
@@ -303,12 +303,12 @@ func TestFinishRestore(t *testing.T) {
 		{name: "restarted, and applied since", index: 20, term: 4, upTo: 21, want: "(20.4 21.4]", wantHard: "5 1 21", log: func(_ *testing.T, l *logs) {
 			l.write(snapshotMessage(20, 4), appendMessage(5, 1, 20, logEntry(21, 4, 0)))
 		}},
-		{name: "behind, and the state was applied since", index: 20, term: 4, upTo: 21, damaged: "the last applied entry is 21, but the log starts after entry 1 and ends at entry 6"},
-		{name: "lost", index: 20, term: 4, damaged: "the last applied entry is 20, but the log starts after entry 0 and ends at entry 0", log: func(t *testing.T, l *logs) {
+		{name: "behind, and the state was applied since", index: 20, term: 4, upTo: 21, damaged: "applied index 21 is outside the raft log's range [1, 6]"},
+		{name: "lost", index: 20, term: 4, damaged: "applied index 20 is outside the raft log's range [0, 0]", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			*l = *openLogs(t, engine.NewCrashableMem())
 		}},
-		{name: "truncated too far", index: 4, term: 2, damaged: "the last applied entry is 4, but the log starts after entry 5 and ends at entry 6", log: func(t *testing.T, l *logs) {
+		{name: "truncated too far", index: 4, term: 2, damaged: "applied index 4 is outside the raft log's range [5, 6]", log: func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(5))
 		}},
@@ -317,7 +317,7 @@ func TestFinishRestore(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.log.Truncate(4))
 		}},
-		{name: "behind, and nothing was ingested", damaged: "the last applied entry is 20, but the log starts after entry 1 and ends at entry 6"},
+		{name: "behind, and nothing was ingested", damaged: "applied index 20 is outside the raft log's range [1, 6]"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := openLogs(t, engine.NewCrashableMem())

@@ -230,8 +230,8 @@ func TestLogStarts(t *testing.T) {
 	l.write(appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0)))
 	require.NoError(t, l.log.Truncate(2))
 	conf := &raftpb.ConfState{Voters: []uint64{1}}
-	require.ErrorContains(t, l.log.start(1, conf), "the last applied entry is 1, but the log starts after entry 2 and ends at entry 4")
-	require.ErrorContains(t, l.log.start(5, conf), "the last applied entry is 5, but the log starts after entry 2 and ends at entry 4")
+	require.ErrorContains(t, l.log.start(1, conf), "applied index 1 is outside the raft log's range [2, 4]")
+	require.ErrorContains(t, l.log.start(5, conf), "applied index 5 is outside the raft log's range [2, 4]")
 	require.NoError(t, l.log.start(3, conf))
 	hard, gotConf, err := l.log.InitialState()
 	require.NoError(t, err)
@@ -254,11 +254,11 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 2), engine.Sync))
 		}},
-		{"an entry is cut short", "group: the log is damaged at row 000165", func(t *testing.T, l *logs) {
+		{"an entry is cut short", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 3), []byte{2}, engine.Sync))
 		}},
-		{"an entry is empty", "group: the log is damaged at row 000165", func(t *testing.T, l *logs) {
+		{"an entry is empty", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 3), nil, engine.Sync))
 		}},
@@ -266,7 +266,7 @@ func TestDamagedLog(t *testing.T) {
 			t.Helper()
 			require.NoError(t, l.db.Set(entryKey(nil, mvcc.CoreGroup, 4), []byte{1, 0}, engine.Sync))
 		}},
-		{"a key is cut short", "group: the log is damaged at row 000165", func(t *testing.T, l *logs) {
+		{"a key is cut short", "cannot decode the entry at database key 000165", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Set([]byte{0, 1, 'e', 9, 0}, []byte{2, 0}, engine.Sync))
 		}},

@@ -26,7 +26,7 @@ var (
 	errLocalMessage  = errors.New("this message type must not be sent between members")
 	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
 	// placeholder.go). An older release could send such an entry.
-	errPlaceholder = errors.New("a raft entry arrived without its data: it holds only a reference to the sender's memory")
+	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
 )
 
 // check returns an error if a message is not safe to pass to raft.
@@ -50,7 +50,7 @@ func checkAppend(m *raftpb.Message) error {
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
-			return fmt.Errorf("unexpected entry (index %d, term %d): the index must be %d, and the term must be between %d and %d",
+			return fmt.Errorf("an entry is out of sequence: got index %d and term %d, want index %d and term %d to %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
 		if isPlaceholder(e) {

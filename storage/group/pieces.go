@@ -121,7 +121,8 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	}
 	whole, err = joinPieces(append(batch.Staged()[:len(batch.Staged()):len(batch.Staged())], e.effects))
 	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
-		err = fmt.Errorf("a large raft entry (epoch %d, number %d) has an unexpected header after reassembly: kind %d, epoch %d, number %d",
+		err = fmt.Errorf("the pieces of a large raft entry (epoch %d, number %d) were joined, "+
+			"but the result has the wrong header: got kind %d, epoch %d, number %d",
 			e.epoch, e.number, whole.kind, whole.epoch, whole.number)
 	}
 	if err != nil {

@@ -99,7 +99,7 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	term, n := binary.Uvarint(row)
 	kind, m := binary.Uvarint(row[max(n, 0):])
 	if len(key) != 12 || n <= 0 || m <= 0 {
-		return nil, fmt.Errorf("group: the log is damaged at row %x", key)
+		return nil, fmt.Errorf("group: the log is damaged: cannot decode the entry at database key %x", key)
 	}
 	index := binary.BigEndian.Uint64(key[3:])
 	return &raftpb.Entry{

@@ -142,7 +142,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	}
 	applied := a.g.cfg.Store.Applied()
 	if applied.Index != meta.GetIndex() || applied.Term != meta.GetTerm() || !replicas.Equal(replicasOf(meta.GetConfState())) {
-		return fmt.Errorf("snapshot: the restored state (entry %d, term %d, replicas %+v) does not match the snapshot's metadata: %v",
+		return fmt.Errorf("the restored state does not match the snapshot's metadata: "+
+			"got index %d, term %d, replicas %+v, want %v",
 			applied.Index, applied.Term, replicas, meta)
 	}
 	return nil

@@ -47,7 +47,7 @@ var errBadCoverage = errors.New("history: the stored list of available revisions
 
 func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	if len(key) != 1+2+8+1 || len(row) != 16 {
-		return 0, i, fmt.Errorf("%w: %x: %x", errBadCoverage, key, row)
+		return 0, i, fmt.Errorf("%w: malformed row with key %x and value %x", errBadCoverage, key, row)
 	}
 	i = Interval{
 		From:  int64(binary.BigEndian.Uint64(key[3:])),

@@ -162,7 +162,7 @@ func (k *keeper) EndRound(to int64) {
 	st.drop(&k.run.run)
 }
 
-var errNoTimes = errors.New("history: no revision times were recorded, because a member ran an older version")
+var errNoTimes = errors.New("history: no revision timestamps were recorded, because a member ran an older release")
 
 // checkHasTimes returns errNoTimes unless some group has recorded a time.
 func (st *Store) checkHasTimes() error {

@@ -202,7 +202,7 @@ func (st *Store) Run(ctx context.Context) {
 
 // errBehind means that the member's state is behind the history. The times of the history's newest revisions
 // are unknown until the member has replayed its log.
-var errBehind = errors.New("history: the member has not yet applied all revisions that the history contains")
+var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long to wait before retrying Trim if the member must first replay more of its log
 // ([errBehind]).

@@ -29,7 +29,7 @@ const retentionMargin = time.Minute
 func (st *Store) readForgotten() error {
 	return each(st.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
-			return fmt.Errorf("%w: %x: %x", errBadCoverage, key, row)
+			return fmt.Errorf("%w: malformed row with key %x and value %x", errBadCoverage, key, row)
 		}
 		var t time.Time
 		if ms := binary.BigEndian.Uint64(row); ms > 0 {
@@ -101,7 +101,8 @@ func (st *Store) Trim(ctx context.Context) error {
 		if err == nil && c != nil {
 			var ok bool
 			if ok, err = st.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && st.Err() == nil {
-				st.cfg.Logger.Warn("cannot trim the oldest versions from a ten-minute period of the history; deleting the whole period instead", "from", c.slot.begin(), "error", err)
+				st.cfg.Logger.Warn("cannot delete only part of a ten-minute period of the history; "+
+					"deleting the whole period instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok
@@ -262,7 +263,7 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	}
 	st.cfg.Logger.Debug("deleting old key versions from the history", "from", s.begin())
 	err = st.db.Excise(ctx, lower, upper)
-	st.cfg.Logger.Debug("the deletion from the history has ended", "from", s.begin(), "error", err)
+	st.cfg.Logger.Debug("the deletion of old key versions ended", "from", s.begin(), "error", err)
 	return err
 }
 

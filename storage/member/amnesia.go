@@ -99,7 +99,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 			g.unconfirmed.Store(false)
 			return nil
 		}
-		return errors.New("this member's raft log is empty, so it may have lost its data; too few peers have confirmed that it is a new member")
+		return errors.New("this member has an empty raft log, and is waiting for more peers to confirm " +
+			"that it is new and has not lost its data")
 	case g.unconfirmed.Load():
 		// The peer knows that this member has served clients, so this member has lost its data. This case reloads
 		// g.unconfirmed, because other peers may have confirmed that the member is new while this peer was being asked.

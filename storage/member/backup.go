@@ -22,7 +22,7 @@ import (
 const maxCheckpoints = 2
 
 // ErrTooManyBackups means that too many backups of this member are in progress.
-var ErrTooManyBackups = fmt.Errorf("pebbledash: %d backups of this member are already in progress", maxCheckpoints)
+var ErrTooManyBackups = fmt.Errorf("pebbledash: too many concurrent backups of this member (limit %d)", maxCheckpoints)
 
 // backups creates checkpoints, change sets and snapshot files of the running member.
 type backups struct {

@@ -558,7 +558,8 @@ func (d *DataDir) Formats() group.Formats {
 // the directory. REQUIRES: the directory is not new.
 func (d *DataDir) RaiseFormats(level group.Formats) error {
 	if level > d.newest {
-		return fmt.Errorf("%w (format level %d, but this binary reads only up to level %d): upgrade the binary", errNewerFormat, level, d.newest)
+		return fmt.Errorf("%w: it has format level %d, but this binary reads only up to level %d; upgrade the binary",
+			errNewerFormat, level, d.newest)
 	}
 	if level <= d.version.format {
 		return nil

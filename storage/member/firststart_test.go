@@ -75,8 +75,8 @@ func TestRestoredTwice(t *testing.T) {
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)
 
-	late.refused("a restore has since reset its data")
-	late.refused("a restore has since reset its data")
+	late.refused("a restore has reset its data")
+	late.refused("a restore has reset its data")
 }
 
 func TestLeasesWithoutQuorum(t *testing.T) {

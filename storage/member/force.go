@@ -48,8 +48,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	if found.Unverified {
-		be.cfg.Logger.Warn("cannot verify the last transaction that spans several raft groups, because its revision " +
-			"is compacted; this member might hold only part of that transaction")
+		be.cfg.Logger.Warn("this member might have only part of the last multi-group transaction; " +
+			"cannot check, because the transaction's revision has been compacted")
 	}
 	// Core's next raft term becomes the next sequencer epoch, so it must exceed every earlier epoch. Core's term is too
 	// low if this member missed an election in core, but received entries from the new sequencer in another group. In
@@ -158,5 +158,6 @@ func (m *Member) warnIfGroupLagged() error {
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent, " +
 	"because some lack changes that others have applied; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
-var errNotSole = errors.New("--force-new-cluster: this member was removed, or did not finish joining or leaving " +
-	"its cluster; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+var errNotSole = errors.New("cannot use --force-new-cluster: this member is not a full member of its cluster " +
+	"(it was removed, or was still joining or leaving); " +
+	"use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

@@ -179,8 +179,8 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 		}})
 		n.c.open(n)
 		defer n.close()
-		require.Equal(t, 1, n.log.count("cannot verify the last transaction that spans several raft groups, because its "+
-			"revision is compacted; this member might hold only part of that transaction"))
+		require.Equal(t, 1, n.log.count("this member might have only part of the last multi-group transaction; "+
+			"cannot check, because the transaction's revision has been compacted"))
 	})
 }
 
@@ -323,7 +323,7 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 
 	force = true
 	for range 5 {
-		n.refused("the last applied entry is")
+		n.refused("is outside the raft log's range")
 	}
 }
 

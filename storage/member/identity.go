@@ -62,7 +62,7 @@ func (id Identity) check() error {
 		found = found || v.ID == id.MemberID && v.Name == id.Name
 	}
 	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the list of initial members does not include this member, or does not match the cluster ID")
+		return errors.New("the list of initial members does not match this member's name, ID or cluster ID")
 	}
 	return nil
 }

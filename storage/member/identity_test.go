@@ -137,12 +137,12 @@ func TestCheckAdvertised(t *testing.T) {
 		{
 			"more in the cluster", "m1=http://a:1,m1=http://b:1",
 			[]string{"http://a:1"},
-			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the two lists have different numbers of URLs: 2 and 1)`,
+			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the flags list different numbers of URLs for this member: 2 and 1)`,
 		},
 		{
 			"more advertised", "m1=http://a:1",
 			[]string{"http://a:1", "http://b:1"},
-			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the two lists have different numbers of URLs: 1 and 2)`,
+			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the flags list different numbers of URLs for this member: 1 and 2)`,
 		},
 		{
 			"another scheme", "m1=https://m1.example:2380",

@@ -174,8 +174,8 @@ func (p *leaderPlacer) checkSequencer() {
 	}
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer, which evaluates writes "+
-			"for all groups; transferring leadership", "to", FormatID(to))
+		p.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer; "+
+			"transferring leadership", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}
 }

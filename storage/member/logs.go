@@ -39,7 +39,7 @@ type logRows struct {
 // These errors explain why the raft logs cannot be moved from Pebble to log files.
 var (
 	errNoRoomForFiles = errors.New("not enough disk space to copy the raft logs")
-	errMountPoint     = errors.New("cannot replace the directory that holds the raft log files")
+	errMountPoint     = errors.New("cannot replace the target directory, which might be a mount point")
 )
 
 // openLogs opens the raft logs. If the logs are still in a database, openLogs tries to move them to files. The

@@ -64,7 +64,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	rt.run(func(ctx context.Context) {
 		defer rt.longMessages.end(this)
 		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
-		log.Info("sending a large raft message on its own connection")
+		log.Info("sending a large raft message over a separate connection")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})
 		if err != nil {
 			panic(err)

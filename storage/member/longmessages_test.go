@@ -30,5 +30,5 @@ func TestLongMessages(t *testing.T) {
 			}, n.name)
 		}
 	}
-	require.Positive(t, leader.log.count("sending a large raft message on its own connection"))
+	require.Positive(t, leader.log.count("sending a large raft message over a separate connection"))
 }

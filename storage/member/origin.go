@@ -56,7 +56,7 @@ func (o origin) encode() []byte {
 func (o origin) admit(encoded string) error {
 	var other origin
 	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
-		return fmt.Errorf("cannot decode the connecting member's description of its initial data (its ORIGIN file): %w", err)
+		return fmt.Errorf("cannot decode the ORIGIN file sent by the connecting member: %w", err)
 	}
 	sameSource := o.Source == other.Source || o.Source == "" || other.Source == ""
 	if o.Revision == 0 || other.Revision == 0 || sameSource && o.Revision == other.Revision && o.Compacted == other.Compacted {
@@ -123,8 +123,8 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil
 	}
-	return fmt.Errorf("member %[1]s cannot rejoin the running cluster: it has already run in this cluster, "+
-		"and a restore has since reset its data; delete %[2]s, remove the member (etcdctl member remove %[1]s), "+
-		"and add it again; to restore the whole cluster instead, stop all other members first",
+	return fmt.Errorf("member %[1]s cannot rejoin the running cluster because a restore has reset its data: "+
+		"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
+		"to restore the whole cluster instead, stop all other members first",
 		FormatID(self.ID), be.cfg.Dir)
 }

@@ -66,8 +66,8 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("cannot restore with starting revision %d and compacted revision %d "+
-			"from a backup at revision %d", ad.Revision, ad.Compacted, ad.At)
+		return fmt.Errorf("inconsistent revisions: starting revision %d, compacted revision %d, "+
+			"backup revision %d", ad.Revision, ad.Compacted, ad.At)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)

@@ -171,7 +171,7 @@ func (b *Batch) Add(index, term uint64, effects []byte) error {
 			err = b.maybeWriteLong()
 		}
 		if err != nil {
-			return fmt.Errorf("mvcc: entry %d: %w", index, err)
+			return fmt.Errorf("mvcc: cannot write the effects of log entry %d: %w", index, err)
 		}
 	}
 	return nil

@@ -62,7 +62,8 @@ func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) +
 // check returns an error if d is invalid.
 func (d *BulkDelete) check() error {
 	if d.Keys <= 0 || d.KeyBytes < 0 || len(d.First) == 0 || bytes.Compare(d.First, d.Last) > 0 || d.Rev.Sub+d.Keys-1 > maxSub {
-		return fmt.Errorf("invalid bulk delete at revision %d.%d: %d keys from %q to %q", d.Rev.Main, d.Rev.Sub, d.Keys, d.First, d.Last)
+		return fmt.Errorf("the bulk delete at revision %d.%d has an invalid size or key range: %d keys from %q to %q",
+			d.Rev.Main, d.Rev.Sub, d.Keys, d.First, d.Last)
 	}
 	return nil
 }

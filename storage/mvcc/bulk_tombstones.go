@@ -209,7 +209,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	}
 	s.setPending(later)
 	if d.written != d.Keys || d.writtenBytes != d.KeyBytes {
-		err = fmt.Errorf("%w: found %d keys (%d bytes) at revision %d.%d, expected %d keys (%d bytes)",
+		err = fmt.Errorf("%w: got %d keys (%d bytes) at revision %d.%d, want %d keys (%d bytes)",
 			ErrBulkDiffers, d.written, d.writtenBytes, d.Rev.Main, d.Rev.Sub, d.Keys, d.KeyBytes)
 	}
 	return len(later) > 0, err

@@ -145,8 +145,8 @@ func TestEffectsRefused(t *testing.T) {
 		{"too large a sub-revision", "invalid revision 2.4294967295", func(e *mvcc.Effects) { e.Revision(2); put(e, 1<<32-1) }},
 		{"a compaction twice", "compaction at revision 2 is out of order", func(e *mvcc.Effects) { e.Revision(2); put(e, 0); e.Compact(2); e.Compact(2) }},
 		{"a compaction of nothing", "compaction at revision 0 is out of order", func(e *mvcc.Effects) { e.Compact(0) }},
-		{"a bulk delete of nothing", "invalid bulk delete at revision 2.0: 0 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{First: k, Last: k}) }},
-		{"a bulk delete with reversed bounds", "invalid bulk delete at revision 2.0: 1 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{Keys: 1, First: []byte("l"), Last: k}) }},
+		{"a bulk delete of nothing", "revision 2.0 has an invalid size or key range: 0 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{First: k, Last: k}) }},
+		{"a bulk delete with reversed bounds", "revision 2.0 has an invalid size or key range: 1 keys", func(e *mvcc.Effects) { e.Revision(2); e.Bulk(&mvcc.BulkDelete{Keys: 1, First: []byte("l"), Last: k}) }},
 		{"a bulk delete without a revision", "invalid revision 0.0", func(e *mvcc.Effects) { e.Bulk(&mvcc.BulkDelete{Keys: 1, First: k, Last: k}) }},
 		{"a put at a sub-revision of a bulk delete", "invalid revision 2.1", func(e *mvcc.Effects) {
 			e.Revision(2)

@@ -182,7 +182,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 }
 
 // errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
-var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history at once")
+var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history in one batch")
 
 // withinKeeperLimit calls fn with the number of changes to examine, which is at most limit. If these changes would
 // exceed [Keeper.MaxRoundBytes], fn must return errTooMuch, and is then called again with a lower number.

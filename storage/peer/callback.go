@@ -107,7 +107,7 @@ func (p *peer) callBack() {
 	p.t.background.Go(func() {
 		defer func() { <-p.callingBack }()
 		if err := p.serveCallback(); err != nil {
-			p.log.Debug("a connection that another member asked this member to open has failed or closed", slog.Any("error", err))
+			p.log.Debug("a callback connection to a member has ended", slog.Any("error", err))
 		}
 	})
 }

@@ -119,7 +119,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	secure := isSecure(u)
 	switch {
 	case address == "" || network == "tcp" && u.Port() == "":
-		return nil, fmt.Errorf("peer: the URL %q has no host and port", rawURL)
+		return nil, fmt.Errorf("peer: the URL %q has an incomplete address; want host:port or a socket path", rawURL)
 	case u.Scheme == "http" || u.Scheme == "unix":
 	case secure && d.cfg.TLS != nil:
 		config = d.cfg.TLS()

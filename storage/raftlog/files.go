@@ -288,7 +288,7 @@ func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	defer f.mu.Unlock()
 	l := f.find(g)
 	if l == nil || !l.has(index) {
-		return nil, place{}, errors.New("the entry is missing")
+		return nil, place{}, errors.New("the entry is not in the raft log")
 	}
 	p := l.at(index)
 	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == p.segment })
@@ -361,7 +361,7 @@ func (c *Change) check() error {
 	}
 	for _, e := range c.Entries {
 		if len(e.GetData()) > math.MaxUint32 || e.GetType() > math.MaxUint8 {
-			return fmt.Errorf("raftlog: cannot encode entry %d of group %d: its size (%d bytes) or type (%d) is too large",
+			return fmt.Errorf("raftlog: entry %d of group %d does not fit the log format (%d bytes, type %d)",
 				e.GetIndex(), c.Group, len(e.GetData()), e.GetType())
 		}
 	}

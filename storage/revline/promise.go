@@ -92,7 +92,7 @@ func (p Promise) Append(dst []byte) []byte {
 	return dst
 }
 
-var errBadPromise = errors.New("revline: cannot decode the sequencer's progress message")
+var errBadPromise = errors.New("revline: cannot decode the sequencer's promise message")
 
 // DecodePromise decodes the result of Append for the given number of groups.
 func DecodePromise(data []byte, groups int) (Promise, error) {

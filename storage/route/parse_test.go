@@ -206,7 +206,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = `expected "etcd-prefix=PREFIX core=1", followed by at least one more raft group`
+	const begin = `the text must start with "etcd-prefix=PREFIX core=1" and list at least one more raft group`
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},
@@ -215,7 +215,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/registry a=2:/x core=1", begin},
 		{"etcd-prefix=/registry/ core=1 a=2:/x", `"/registry/" is not a valid key prefix`},
 		{"etcd-prefix=a\tb core=1 a=2:/x", "is not a valid key prefix"},
-		{"etcd-prefix=/ core=1 a", `cannot parse the assignment of keys to raft groups "etcd-prefix=/ core=1 a": ` +
+		{"etcd-prefix=/ core=1 a", `cannot parse the key-to-group assignment "etcd-prefix=/ core=1 a": ` +
 			`"a": expected a raft group in the form name=number:keys`},
 		{"etcd-prefix=/ core=1 a=2", "expected a raft group"},
 		{"etcd-prefix=/ core=1 ", "expected a raft group"},
@@ -230,16 +230,16 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=2:/x b=2:/y", "is listed twice or out of order"},
 		{"etcd-prefix=/ core=1 a=3:/x b=2:/y", "is listed twice or out of order"},
 		{"etcd-prefix=/ core=1 a=2:/x a=3:/y", "is listed twice or out of order"},
-		{"etcd-prefix=/ core=1 a=2:", `"" is not a valid key, or is out of order`},
-		{"etcd-prefix=/ core=1 a=2:x", "is not a valid key"},
-		{"etcd-prefix=/ core=1 a=2:/y,/x", `"/x" is not a valid key, or is out of order`},
-		{"etcd-prefix=/ core=1 a=2:/x,/x", "is not a valid key, or is out of order"},
-		{"etcd-prefix=/ core=1 a=2:/x\x00", "is not a valid key"},
+		{"etcd-prefix=/ core=1 a=2:", `invalid key ""`},
+		{"etcd-prefix=/ core=1 a=2:x", `invalid key "x"`},
+		{"etcd-prefix=/ core=1 a=2:/y,/x", `invalid key "/x"`},
+		{"etcd-prefix=/ core=1 a=2:/x,/x", `invalid key "/x"`},
+		{"etcd-prefix=/ core=1 a=2:/x\x00", `invalid key "/x\x00"`},
 		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (in group a) overlaps with /x/y (in group a)"},
 		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "overlaps with"},
 		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "overlaps with"},
-		{"etcd-prefix=/ core=1 a=02:/x", `the assignment is not written in canonical form: expected "etcd-prefix=/ core=1 a=2:/x"`},
-		{strings.Repeat("x", 40_000), "the text is 40000 bytes long, but the limit is 32768"},
+		{"etcd-prefix=/ core=1 a=02:/x", `not in canonical form: want "etcd-prefix=/ core=1 a=2:/x"`},
+		{strings.Repeat("x", 40_000), "the routing table is too long: 40000 bytes, limit 32768"},
 	} {
 		_, err := Decode(c.text)
 		require.ErrorContains(t, err, c.want, "%q", c.text)

@@ -48,7 +48,7 @@ func encode(prefix string, groups []routed) string {
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {
-		return nil, fmt.Errorf("cannot parse the assignment of keys to raft groups %q: %w", text[:min(len(text), 200)], err)
+		return nil, fmt.Errorf("cannot parse the key-to-group assignment %q: %w", text[:min(len(text), 200)], err)
 	}
 	return t, nil
 }
@@ -58,12 +58,13 @@ func decode(text string) (*Table, error) {
 		return CoreOnly(), nil
 	}
 	if len(text) > maxTextBytes {
-		return nil, fmt.Errorf("the text is %d bytes long, but the limit is %d", len(text), maxTextBytes)
+		return nil, fmt.Errorf("the routing table is too long: %d bytes, limit %d", len(text), maxTextBytes)
 	}
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("expected \"%sPREFIX %s\", followed by at least one more raft group", prefixField, coreField)
+		return nil, fmt.Errorf("the text must start with \"%sPREFIX %s\" and list at least one more raft group",
+			prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
@@ -84,7 +85,7 @@ func decode(text string) (*Table, error) {
 	}
 	t, err := build(prefix, groups)
 	if err == nil && t.text != text {
-		err = fmt.Errorf("the assignment is not written in canonical form: expected %q", t.text)
+		err = fmt.Errorf("the list of raft groups is not in canonical form: want %q", t.text)
 	}
 	return t, err
 }
@@ -105,7 +106,8 @@ func decodeGroup(field string) (routed, error) {
 	names := strings.Split(list, ",")
 	for i, n := range names {
 		if !strings.HasPrefix(n, "/") || !isPlain(n) || i > 0 && names[i-1] >= n {
-			return routed{}, fmt.Errorf("%q is not a valid key, or is out of order", n)
+			return routed{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
+				"contain only letters, digits and ._-~:@+/, and be listed in ascending order", n)
 		}
 	}
 	return routed{Group{mvcc.GroupID(id), name}, names}, nil

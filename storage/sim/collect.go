@@ -35,8 +35,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
-		return res, fmt.Errorf("sim: the stream returned %d of %d keys (%d bytes) at revision %d, "+
-			"which does not match the totals that it reported at its start: %+v", n, res.Count, size, res.Revision, *said)
+		return res, fmt.Errorf("sim: a range stream does not match its announced totals: "+
+			"got %d of %d keys (%d bytes) at revision %d, want %+v", n, res.Count, size, res.Revision, *said)
 	}
 	res.KVs = kvs
 	return res, nil

@@ -334,7 +334,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Result.Revision > now || r.changed[c.Result.Revision] == c:
 		return false, nil
 	case c.Result.Revision < now:
-		return false, fmt.Errorf("sim: the model is at revision %d, past the revision of this call:\n%s", now, c)
+		return false, fmt.Errorf("sim: cannot replay a call: its revision is below the model's (%d):\n%s", now, c)
 	default:
 		return true, r.try(c)
 	}
@@ -387,7 +387,8 @@ func (r *Replay) rest() error {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
 		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
-			return fmt.Errorf("sim: the replay ended at revision %d, but no revision matches this call's result:\n%s", r.Model.revision, c)
+			return fmt.Errorf("sim: after replaying up to revision %d, no revision matches this call's result:\n%s",
+				r.Model.revision, c)
 		}
 	}
 	return nil

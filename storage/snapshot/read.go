@@ -91,9 +91,9 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 		return 0, false, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if got := sum.Sum(nil); !bytes.Equal(got, want) {
-		return 0, false, fmt.Errorf("%s: %w: its hash is %x, but the stored hash is %x. Copy the file again, or take a "+
-			"new snapshot. Tools such as \"etcdutl hashkv\" write to the file, which invalidates its hash; if you ran one, "+
-			"use \"pebbledash snapshot restore --skip-hash-check\", which checks only the file's structure", path, ErrDamaged, got, want)
+		return 0, false, fmt.Errorf("%s: %w: got hash %x, want %x; copy the file again, or take a new snapshot; "+
+			"if a tool such as \"etcdutl hashkv\" has modified the file, "+
+			"use \"pebbledash snapshot restore --skip-hash-check\"", path, ErrDamaged, got, want)
 	}
 	return size, true, nil
 }

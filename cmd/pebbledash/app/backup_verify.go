@@ -162,8 +162,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 			if want.Compacted < restored.Compacted() {
 				// The cluster was compacted at exactly p.Revision. In this case a member, like etcd, returns the hash
 				// from before the compaction. The restored data is already compacted, so the two hashes cannot match.
-				return fmt.Errorf("cannot compare hashes: the cluster was compacted at revision %d, which is the "+
-					"newest revision in the repository; write any key to the cluster, take a new backup, and try again", p.Revision)
+				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
+					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}
 			got, err = restored.Hash(cmd.Context(), want.Compacted)
 			return err

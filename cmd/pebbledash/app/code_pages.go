@@ -11,7 +11,7 @@ const codeInterval = time.Minute
 func (s *memberServer) startCodePageRelease() {
 	p, err := ownProgram()
 	if err != nil {
-		s.env.Logger.Debug("cannot release unused code pages", "error", err)
+		s.env.Logger.Debug("cannot release the executable's unused memory pages", "error", err)
 		return
 	}
 	s.background.Go(func() {
@@ -26,7 +26,7 @@ func (s *memberServer) startCodePageRelease() {
 			case <-ticker.C():
 			}
 			if err := p.releasePages(); err != nil {
-				s.env.Logger.Debug("cannot release unused code pages", "error", err)
+				s.env.Logger.Debug("cannot release the executable's unused memory pages", "error", err)
 			}
 		}
 	})

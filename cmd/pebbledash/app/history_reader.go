@@ -97,7 +97,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 		return nil, usageError{err}
 	}
 	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
-		return nil, usageError{errors.New("--namespace takes one name, and cannot be combined with --all-namespaces")}
+		return nil, usageError{errors.New("--namespace must not contain a slash or be combined with --all-namespaces")}
 	}
 	if f.consistency != "l" && f.consistency != "s" {
 		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
@@ -390,8 +390,8 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
 	case isForbidden(err):
-		return fmt.Errorf("%q is not a built-in resource, and you are not allowed to read custom resource definitions; "+
-			"give the resource's plural name with its API group, such as widgets.example.com: %w", t.resource, err)
+		return fmt.Errorf("cannot look up resource %q without permission to read custom resource definitions; "+
+			"use its full name (plural.group), such as widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:

@@ -41,7 +41,8 @@ func newDataDirCommand(
 	cmd := newSubcommand(name+" "+strings.Join(args, " "), short)
 	cmd.Args = func(_ *cobra.Command, given []string) error {
 		if len(given) != len(args) {
-			return usageError{fmt.Errorf("pebbledash %s takes %s, but got %d arguments", name, strings.Join(args, " and "), len(given))}
+			return usageError{fmt.Errorf("wrong number of arguments: pebbledash %s takes %s (%d given)",
+				name, strings.Join(args, " and "), len(given))}
 		}
 		return nil
 	}

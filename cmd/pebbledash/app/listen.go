@@ -101,7 +101,7 @@ func removeStaleSocket(path string) error {
 	conn, err := net.Dial("unix", path)
 	if err == nil {
 		conn.Close()
-		return fmt.Errorf("%s is in use", path)
+		return fmt.Errorf("socket %s is in use by another listener", path)
 	}
 	if !errors.Is(err, syscall.ECONNREFUSED) {
 		return fmt.Errorf("socket %s may be in use; remove it if no process listens on it: %w", path, err)

@@ -426,9 +426,9 @@ func (s *memberServer) checkInitialCorruption() error {
 func corruptionError(c member.Comparison, self uint64) error {
 	switch {
 	case c.IsTie():
-		return fmt.Errorf("the members' data differs at revision %d, and no majority agrees; do not delete this member's "+
-			"data, because it may be correct; back up each member's data directory, then start all members at the "+
-			"same time, so that each can compare its data with all others", c.Revision)
+		return fmt.Errorf("the members have different data at revision %d, and no majority has the same data; "+
+			"do not delete this member's data, which might be the correct copy; back up every data directory, "+
+			"then start all members together so that they can compare their data", c.Revision)
 	case slices.Contains(c.Different, self):
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(self), c.Revision)

@@ -59,7 +59,7 @@ func (r Repository) Try(ctx context.Context, args ...string) (string, error) {
 	defer cancel()
 	out, err := r.Command(ctx, args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("backup %v: %w: %s%s", args, err, out, exit.Stderr)
+		err = fmt.Errorf("the backup command %v failed: %w; output: %s%s", args, err, out, exit.Stderr)
 	}
 	return string(out), err
 }
@@ -118,7 +118,7 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 		}
 		if require.NoError(tb, json.Unmarshal([]byte(out), &spans)); len(spans) == 0 ||
 			!spans[len(spans)-1].Covered || spans[len(spans)-1].To.Revision < revision {
-			return fmt.Errorf("the repository cannot restore the wanted revision yet; backup list --coverage shows %s", out)
+			return fmt.Errorf("the repository does not cover the requested revision yet; current coverage: %s", out)
 		}
 		return nil
 	})

@@ -123,7 +123,7 @@ func (c *cluster) testUndoLostDisk(t *testing.T) {
 	plan, err := c.tryHistory(t, "", "apply", "pv,pvc", "-A", good, "--yes")
 	require.Empty(t, c.field(t, "pv/dynamic", ".metadata.name")+c.field(t, "pvc/db", ".metadata.name"))
 	require.ErrorContains(t, err, "1 of the objects cannot be restored")
-	wantPlan(t, plan, "refuse", "persistentvolumeclaims/db -n default", "its disk has probably been erased")
+	wantPlan(t, plan, "refuse", "persistentvolumeclaims/db -n default", "the backing disk has probably been erased")
 
 	plan = c.history(t, "apply", "pvc/db", good, "--yes")
 	wantPlan(t, plan, "create !", "persistentvolumeclaims/db -n default", "a different volume, without the old data")

@@ -70,7 +70,8 @@ func (c *chain) find(cc *credentials.CredContext) (credentials.Value, error) {
 		if _, ok := errors.AsType[*fs.PathError](err); ok {
 			return value, err
 		}
-		return value, errors.New("the AWS credentials file is malformed, or has no credentials for the profile")
+		return value, errors.New("cannot load the profile's credentials from the AWS credentials file; " +
+			"check the file's syntax and AWS_PROFILE")
 	}
 	if cmp.Or(c.getenv("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), c.getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI")) != "" {
 		return c.use(cc, role)

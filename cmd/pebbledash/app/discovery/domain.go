@@ -97,7 +97,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		// resolver's search list, so retry in the domain that had the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
-			return records, fmt.Errorf("--discovery-srv=%s: %w; end the domain with a dot, so that the resolver does not append its search domains", cfg.SRV, err)
+			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+
+				"(to bypass the DNS search list, end the domain with a dot): %w", cfg.SRV, err)
 		}
 	}
 	return records, nil

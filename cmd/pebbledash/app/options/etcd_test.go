@@ -187,7 +187,7 @@ func TestConfigFile(t *testing.T) {
 		{"heartbeat-interval: fast", "heartbeat-interval: --heartbeat-interval must be a whole number"},
 		{"client-transport-security:\n  certfile: a", "client-transport-security.certfile: there is no such key"},
 		{"client-transport-security: a", "client-transport-security must be a YAML mapping"},
-		{"name: {a: b}", "name: the setting must be a value or a list of values"},
+		{"name: {a: b}", "name: the setting must be a single value or a list, not a map"},
 		{"[", "yaml"},
 	} {
 		_, err := read(t, bad.file)

@@ -282,7 +282,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 		return strings.Join(parts, ","), nil
 	case yaml.DocumentNode, yaml.MappingNode, yaml.AliasNode:
 	}
-	return "", errors.New("the setting must be a value or a list of values")
+	return "", errors.New("the setting must be a single value or a list, not a map")
 }
 
 // scalar converts one YAML scalar to a flag value. Strings are not changed, and numbers are never rounded.

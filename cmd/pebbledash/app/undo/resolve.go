@@ -16,7 +16,7 @@ import (
 	"k8s.io/client-go/util/retry"
 )
 
-var errLeaving = errors.New("the object is being deleted; try again when it is gone")
+var errLeaving = errors.New("the object is still being deleted; try again after the deletion has finished")
 
 // Resolve completes the plan by querying kube-apiserver. It changes nothing in the cluster.
 func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {

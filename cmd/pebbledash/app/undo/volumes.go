@@ -17,7 +17,7 @@ import (
 
 // These errors describe what may have happened to the disk of a deleted volume.
 var (
-	errDiskErased  = errors.New("its disk has probably been erased")
+	errDiskErased  = errors.New("the backing disk has probably been erased")
 	errDiskUnknown = errors.New("the backing disk may be gone")
 )
 
@@ -121,7 +121,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case v.err != nil:
 		return nil, fmt.Errorf("the volume cannot be read: %w", v.err)
 	case len(versions) == 0:
-		return nil, fmt.Errorf("the volume does not exist, and %w", errDiskUnknown)
+		return nil, fmt.Errorf("the volume does not exist: %w", errDiskUnknown)
 	}
 	last := versions[len(versions)-1]
 	for _, version := range versions {
@@ -133,7 +133,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		}
 	}
 	if other := past.newUserOfDisk[diskOf(last)]; other != "" && other != name {
-		return nil, fmt.Errorf("the volume has the same disk as the newer volume %s", other)
+		return nil, fmt.Errorf("the volume's disk has since been reused by volume %s", other)
 	}
 	policy := text(last, "spec", "persistentVolumeReclaimPolicy")
 	isReserved := claimOf(last) == claim && text(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
@@ -141,7 +141,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
 		return nil, errors.New("the volume was never bound to this claim")
 	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
-		return nil, errors.New("the volume is being deleted; try again when it is gone")
+		return nil, errors.New("the volume is still being deleted; try again after the deletion has finished")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
 		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); if its data still exists, "+
 			"set the policy to Retain", policy)
