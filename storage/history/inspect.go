@@ -105,8 +105,8 @@ func (st *Store) verifyTables(report func(damage string)) (err error) {
 	for g, of := range st.covered {
 		for i := 1; i < len(of); i++ {
 			if of[i].From <= of[i-1].To {
-				report(fmt.Sprintf("revisions %d to %d of group %d appear twice in the history's list of covered "+
-					"revisions", of[i].From, of[i-1].To, g))
+				report(fmt.Sprintf("two of the history's revision intervals overlap or touch at revisions %d to %d "+
+					"of group %d", of[i].From, of[i-1].To, g))
 			}
 		}
 	}
