@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// runCompare starts all servers, and runs each load against them. It loads the servers at the same time, or in quick
-// succession (see [schedule]). A shared machine's speed changes from second to second, so long runs, one after the
-// other, could not reveal a difference of a few percent.
+// runCompare starts all servers, and runs each load against them. The servers are measured at the same time, or in
+// short alternating runs (see [schedule]). The reason is that a shared machine's speed changes from second to second.
+// With one long run per server, this noise would hide a difference of a few percent.
 func runCompare(ctx context.Context, turns []*turn) (err error) {
 	p := turns[0].plan
 	var servers []contender
@@ -49,8 +49,8 @@ type contender struct {
 	cell cell
 }
 
-// schedule returns the servers to load in each step. If rounds is 0, a single step loads all servers. Otherwise
-// each round has one step for each server.
+// schedule returns, for each step, the servers to measure at the same time. If rounds is 0, a single step measures all
+// servers. Otherwise each round has one step for each server.
 func schedule[S any](servers []S, rounds int) (steps [][]S) {
 	if rounds == 0 {
 		return [][]S{servers}
@@ -90,7 +90,7 @@ func measureTogether(ctx context.Context, servers []contender, load workload.Loa
 	return nil
 }
 
-// compareSheet describes the results table of a load in the mode "compare".
+// compareSheet returns the title and columns of the table in which the "compare" mode reports workload l.
 func compareSheet(p *plan, l workload.Load) sheet {
 	if p.rounds > 0 {
 		return sheet{"rounds-" + l.Name, l.Title + ", one server at a time", "conns/clients", []*metric{serverCPU, rate, p50, p99}}

@@ -1,27 +1,27 @@
 //go:build linux
 
 // Command benchmarks compares servers that speak etcd's protocol. It runs the same load from the
-// same generator against each in turn, on one machine. run.sh builds the binaries and calls it;
-// README.md explains the columns.
+// same generator against each server in turn, on one machine. run.sh builds the binaries and runs this
+// command. README.md explains the columns of the results.
 //
 //	main.go        the order of steps
 //	plan.go        modes and flags
-//	turn.go        one server's turn
+//	turn.go        one run of a benchmark against one server
 //	book.go        tables: medians, spreads, ratios
 //	machine.go     the description of the machine
-//	profile.go     CPU profiles, if asked for
-//	report.go      goals met or not, and the page of plots
+//	profile.go     optional CPU profiles
+//	report.go      checks saved results against the goals, and plots them
 //
-//	apiserver.go   a real kube-apiserver on top
+//	apiserver.go   a real kube-apiserver that uses the store
 //	loads.go       puts, transactions and gets
-//	compare.go     the same, on all servers at once
+//	compare.go     puts, transactions and gets, on all servers at once
 //	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
 //	proxies.go     puts through proxies, beside clients that do not read
 //	console.go     the pages of the console on a large cluster
-//	store.go       a store filled for a snapshot or backups
-//	snapshot.go    a snapshot of it
-//	backup.go      snapshots, backups and restores of it, and a follower
+//	store.go       fills a store for the snapshot and backup benchmarks
+//	snapshot.go    a snapshot of the filled store
+//	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
 //	lists.go       lists, whole, in pages, and as streams
 //	leases.go      leases granted and kept alive
 //	large.go       a large store: load, memory, disk, restart

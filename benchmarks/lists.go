@@ -104,7 +104,7 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 	return nil
 }
 
-// lister measures the lists of one listSet.
+// lister measures the performance of list requests for one set of keys.
 type lister struct {
 	t      *turn
 	set    listSet

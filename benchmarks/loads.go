@@ -104,7 +104,8 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepareLeader returns the server's leader. If any of the loads reads keys, it first writes those keys.
+// prepareLeader returns the leader of the cluster under test. If any load reads keys, prepareLeader also fills the
+// store with the keys to be read.
 func prepareLeader(ctx context.Context, server process.Cluster, loads []workload.Load) (*process.Server, error) {
 	leader, err := server.Leader(ctx)
 	if err != nil || !workload.Reads(loads) {

@@ -43,8 +43,8 @@ var (
 	}
 )
 
-// runMix measures the given cluster sizes. If t.find is set, it instead searches for the largest size that the
-// server can handle within the latency limit, mixLimit.
+// runMix runs the mixed workload once for each Kubernetes node count in t.nodes. If t.find is set, it instead searches
+// for the largest node count that the server can handle within the latency limit, mixLimit.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
@@ -81,9 +81,9 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest searches for the largest n for which ok(n) is true. It starts at n = first, and doubles n until ok(n) is
-// false or n exceeds the limit given by most. If ok(n) was false, it then bisects for the given number of steps. It
-// returns 0 if ok(first) is false.
+// largest searches for the largest n in the interval [first, most] for which ok(n) is true. It doubles n until ok(n) is
+// false or n leaves the interval. If ok(n) was false, it then bisects for the given number of steps. It returns 0 if
+// ok(first) is false.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {
@@ -114,10 +114,10 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server under test. If peer.overrides is set, each resource in ownGroups gets its own address: a
-// listener in Pebbledash, or a separate server for etcd.
+// startMix starts the server under test. In a run with overrides (see ownGroups), events, leases and pods each get
+// their own address. For Pebbledash that address is an extra listener, and for etcd it is a separate server.
 //
-// It returns the servers, a function that maps a resource to its address, and a function that stops the servers.
+// startMix returns the servers, a function that maps a resource to its address, and a function that stops the servers.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

@@ -38,8 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how many times the mode "compare" repeats each measurement, with one server under load at a time. If
-	// rounds is 0, all servers are measured at the same time.
+	// rounds, if positive, makes the mode "compare" load one server at a time, and repeat each measurement this many
+	// times. If rounds is 0, all servers are loaded at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
@@ -56,7 +56,8 @@ type plan struct {
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []bulk
-	// growing lists the quantities that the mode "growth" increases, in order, such as the number of keys or watchers.
+	// growing is the list of quantities that the mode "growth" increases, one after another. Examples are the numbers
+	// of keys and of watchers.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
@@ -71,10 +72,10 @@ type plan struct {
 	// nodes lists the cluster sizes for the mode "mix".
 	nodes       []int
 	podsPerNode int
-	// find, if set, makes the "mix" mode search for the largest cluster whose latency stays within mixLimit. The
-	// search starts at the size nodes[0].
+	// If find is set, the mode "mix" searches for the largest number of nodes at which the p99 latency stays within
+	// mixLimit. The search starts at nodes[0].
 	find bool
-	// overrides, if set, measures each server a second time. In that run, events, leases and pods (ownGroups) each have
+	// overrides enables a second run against each server. In that run, events, leases and pods (ownGroups) each have
 	// their own address, as with kube-apiserver's --etcd-servers-overrides.
 	overrides bool
 

@@ -132,7 +132,7 @@ func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
 // restTime is how long to wait before reading the idle memory. A server may be slow to release memory.
 const restTime = 30 * time.Second
 
-// peakAndRest is like peakAndIdle, but waits for restTime before it reads the idle memory.
+// peakAndRest returns the server's peak resident memory so far, and its idle resident memory after a pause of restTime.
 func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
 	if peak, _, err = peakAndIdle(server); err != nil {
 		return 0, 0, err

@@ -90,8 +90,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if mayBeLong {
 		ctx = evaluate.WithMaxAnswer(ctx, maxInMemoryBytes)
 	}
-	// First try to build the answer in memory. Skip the attempt if the sizes of earlier lists suggest that it will
-	// exceed maxInMemoryBytes.
+	// First try to build the answer in memory. Skip this step if the sizes of earlier lists suggest that the answer
+	// will exceed maxInMemoryBytes.
 	var resp any
 	err := errAnswerTooLong
 	if !mayBeLong || v.EstimatedBytes(list) <= maxInMemoryBytes {
@@ -111,8 +111,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the list still counts against the CPU limit for lists with several admission seats
-	// (see cpuShare). If gRPC encoded it later, that work would escape the limit.
+	// Encode the answer here, while the request still counts against the CPU limit for large lists (see cpuShare). If
+	// gRPC encoded the answer later, that work would escape the limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
@@ -141,7 +141,7 @@ func (a *admitter) serveLongList(
 // admission seat, need this permission. They share half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list request holds no permission to use a CPU.
+	// noProcessor is set until the list request acquires a share of the CPU, and again after it releases that share.
 	noProcessor bool
 }
 
@@ -154,8 +154,8 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits until the list may use one of the processors that lists with several admission seats share. It does
-// nothing if the list has only one seat, or already holds a processor.
+// acquire waits until the list request may use a CPU. It does nothing if the request already has this permission, or
+// takes only one admission seat and so needs none.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil
@@ -168,8 +168,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 // waitForProcessor blocks until a wide list (one that takes several admission seats) may use the CPU. Only a limited
 // number of wide lists run at once (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list calls ReadIndex before AcquireProcessor. Otherwise, during a loss of quorum, such lists would
-	// hold all CPUs that AcquireProcessor hands out while they wait, and block serializable lists.
+	// A linearizable list waits for ReadIndex before it acquires a processor. During a loss of quorum, ReadIndex
+	// blocks. If the blocked lists held processors, none would be left for serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
@@ -180,7 +180,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		v.ReleaseProcessor() // The leader was lost while waiting for the processor, so repeat ReadIndex.
+		v.ReleaseProcessor() // The cluster lost its leader during AcquireProcessor, so repeat ReadIndex.
 	}
 }
 

@@ -112,8 +112,8 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
-		// It is too late to cancel: the call was just admitted or refused, and Server.startAdmitted will handle it. An
-		// admitted write runs normally, with the whole RequestTimeout.
+		// The call has just been admitted or refused, so it is no longer in the queue. Server.startAdmitted will handle
+		// it. An admitted write runs normally: its time in the queue does not count against RequestTimeout.
 		return
 	}
 	if timedOut {

@@ -124,8 +124,8 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	// A malformed hash is not reported at once, because two other cases take precedence: the caller is not an
-	// administrator, or the user has no password.
+	// Do not report a malformed hash yet. If the caller is not an administrator, the permission error takes precedence.
+	// If the user has the NoPassword option, the malformed hash is ignored.
 	var bad error
 	if r.Password == "" {
 		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. Once the limit is
-	// reached, no more files are added to the message.
+	// maxAnnouncedBytes limits a message that lists file names and checksums. No more files are added once this many
+	// bytes have been read to compute the checksums.
 	maxAnnouncedBytes = 64 << 20
 )
 
@@ -78,7 +78,8 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// mayContinue returns an error once the transfer must stop (see newCopyGuard).
+	// mayContinue returns an error if the backup has taken too long, or if the user is no longer an administrator (see
+	// newCopyGuard).
 	mayContinue func() error
 }
 

@@ -65,8 +65,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk, because p may be Pebble's memory, which is valid only until Write returns. If Send gives up on
-		// a stalled client, another goroutine may still read the message later.
+		// Copy the chunk, because the message can outlive this call: if Send gives up on a stalled client, another
+		// goroutine may still read the message. p may be Pebble's memory, which is valid only until Write returns.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}

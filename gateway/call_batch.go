@@ -141,7 +141,8 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	// Start the waiting calls before sending the answers, so that the store has work to do in the meantime.
+	// The finished writes have freed their admission seats. Resume the calls that were waiting for those seats first,
+	// so that the store has work to do while the answers are sent.
 	handoff.Notify()
 	answers.Send()
 }

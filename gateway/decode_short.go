@@ -98,8 +98,8 @@ type shortOp struct {
 	ofDelete pb.RequestOp_RequestDeleteRange
 }
 
-// fieldDecoder reads the fields of an encoded message. The tags that it matches are part of etcd's protocol, and
-// should not be changed.
+// fieldDecoder reads the fields of an encoded protobuf message, one at a time. The field tags in this file are part of
+// etcd's protocol, and should not be changed.
 type fieldDecoder struct {
 	b []byte
 	// unsupported is set if the message has a field that this file cannot decode.

@@ -86,7 +86,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 // length.
 const maxVarintFieldBytes = 1 + 10
 
-// listWriter writes fields into chunks.
+// listWriter encodes the protobuf fields of a list response into a sequence of pooled buffers, called chunks.
 type listWriter struct {
 	pool *bufferpool.Pool
 	out  mem.BufferSlice

@@ -16,7 +16,8 @@ import (
 // maxHold, a client that stops reading would block other clients.
 const maxHold = 10 * time.Second
 
-// heldVisit is an admission.Visit that any of several goroutines may end.
+// heldVisit holds a request's admission seats. Several goroutines may try to release the seats, and only the first
+// attempt takes effect.
 type heldVisit struct {
 	visit admission.Visit
 	left  atomic.Bool
@@ -25,8 +26,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave starts waiting requests.
-	// One of them may free the buffers of this list's answer, and freeing them calls this method again.
+	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave resumes requests that were
+	// waiting for seats. Such a request may free the buffers of this list's answer, which calls this method again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -48,7 +49,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
 	// this buffer, and Put releases the request's seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC would not call Put for a buffer of 1 KiB or less.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC returns only buffers above 1 KiB to their pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the admission

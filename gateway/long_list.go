@@ -182,7 +182,8 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// appendSuffix appends the last fields of the response. They come after the padding (see [appendPadding]).
+// appendSuffix appends the last fields of a range response. These fields follow the filler bytes that [appendPadding]
+// adds to give the response its announced length.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
 		// Write Count even though protobuf normally omits a zero. The padding consists of dummy Count fields, and the
@@ -208,7 +209,8 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// Append a Count field of exactly size bytes: a one-byte tag, and the smallest varint that fills the rest.
+		// Append size bytes of padding as one Count field. The tag takes one byte. The value is the smallest number
+		// whose varint takes size-1 bytes.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

@@ -67,8 +67,8 @@ type migration struct {
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// cluster compacted before they were copied. Versions below GapEnd may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
-	// Empty is set once Begin has verified that this cluster holds no data. Nothing may be copied from the source
-	// cluster until Empty is set.
+	// Empty records that this cluster held no data when migrationServer.Begin checked it. Copying from the source
+	// cluster is allowed only after this field is set.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`

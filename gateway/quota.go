@@ -93,7 +93,8 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	return true, nil
 }
 
-// check refuses a request that exceeds a quota. It raises the alarm before it returns.
+// check returns ErrGRPCNoSpace if a request would exceed a quota. In that case it first raises a NOSPACE alarm, unless
+// the alarm is already active.
 func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	ok, raise := q.fits(op)
 	if ok {

@@ -58,7 +58,7 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 	return wrapped
 }
 
-// end must be deferred. It recovers from a panic, and records the outcome of the stream.
+// end records the outcome of the stream, and turns a panic into an error. It must be called with defer.
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {

@@ -24,8 +24,8 @@ import (
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
-	// stallCredit is added to a call's time budget for each message that the client reads, so that a slow client can
-	// finish. The budget never exceeds maxStall.
+	// stallCredit is the extra time that a call may wait for its client after each message that the client reads. It
+	// lets a slow client finish. The remaining time never exceeds maxStall.
 	stallCredit = 10 * time.Second
 )
 
@@ -40,8 +40,8 @@ var pinningMethods = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
-// stallMonitor creates each [stallGuard], which ends a call whose client has stalled. It counts and logs the calls
-// that the guards end.
+// stallMonitor counts and logs the calls that are ended because their client has stalled. It also creates the
+// [stallGuard] that watches each call.
 type stallMonitor struct {
 	log     *slog.Logger
 	clock   clock.Clock

@@ -104,8 +104,8 @@ type Store interface {
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes to w all changes after the revision that the [backup.Mark] identifies.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
-	// CheckMark checks that mark identifies a revision that this cluster has created. After a restore, an older
-	// mark might not.
+	// CheckMark checks that mark identifies a revision that this cluster has created. The check can fail if the cluster
+	// was restored from a backup after the mark was made.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error

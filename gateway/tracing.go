@@ -103,8 +103,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
 var childSpans = []struct {
 	name string
-	// from lists the points on a request's path at which the span may start, and to lists those at which it may end.
-	// The span uses the first point in each list that the call has reached.
+	// The fields from and to list the steps of a request at which the span may start and end. In each list, the span
+	// uses the first step that the call has reached.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

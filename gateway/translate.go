@@ -11,8 +11,8 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Pass a negative revision on unchanged. Like 0, it normally means the current revision, but the two differ inside
-	// a transaction. There, a negative revision gives a "compacted" error if the store has ever been compacted.
+	// Do not replace a negative revision with 0. Both normally mean the current revision. But inside a transaction, a
+	// negative revision gives a "compacted" error if the store has ever been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,

@@ -12,10 +12,11 @@ import (
 // depth of nesting. The two branches of a nested transaction do not conflict, because only one of them runs. Deletes
 // may overlap, because the second delete finds nothing.
 //
-// This check is stricter than etcd's, which misses two cases:
-//   - A nested transaction puts a key, and the next nested transaction deletes it. etcd refuses only the reverse
-//     order.
-//   - A delete has the range end "\x00", which means no upper bound. etcd mistakes it for a key.
+// The check in this file is stricter than etcd's, which misses two conflicts:
+//   - A nested transaction puts a key, and the next nested transaction deletes the key. etcd notices the conflict only
+//     if the delete comes first.
+//   - A put conflicts with a delete whose range end is "\x00". This range end means "no upper bound", but etcd's check
+//     treats it as an ordinary key.
 //
 // In both cases etcd fails when it applies the transaction, and again at every restart.
 
@@ -135,8 +136,8 @@ func checkSmall(ops []*pb.RequestOp) error {
 	return nil
 }
 
-// changesOf returns the changes of ops, or an error if a key may be changed twice. It takes n log n time
-// for each level of nesting.
+// changesOf collects the puts and deletes in ops, including those of nested transactions. It returns an error if ops
+// could change a key twice. It takes O(n log n) time for each level of nesting.
 func changesOf(ops []*pb.RequestOp) (changes, error) {
 	var all changes
 	for i, op := range ops {
@@ -174,9 +175,10 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Visit the puts in key order. Of the deletes that start at or before the current key, track two:
+	// Visit the puts in key order, and check whether a delete from another top-level operation covers the put's key.
+	// Among the deletes that start at or before that key, only two matter:
 	//   - farthest: the delete whose range ends last.
-	//   - runnerUp: the delete whose range ends last, among those that have a different owner than farthest.
+	//   - runnerUp: the same, but ignoring all deletes from the top-level operation that contains farthest.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -199,8 +201,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// A put conflicts only with the deletes of other top-level operations. Among those deletes, check the one whose
-		// range ends last.
+		// A put conflicts only with the deletes of other top-level operations. All deletes seen so far start at or
+		// before put.key, so it is enough to check the one that ends last.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

@@ -86,9 +86,11 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks each operation of r in isolation. r may have up to maxOps comparisons, and up to maxOps operations
-// in each branch. All levels of nesting share *opsLeft, the number of comparisons and operations that are still
-// allowed.
+// checkTxnOps checks the size of r, and validates each of its operations separately. r may have up to maxOps
+// comparisons, and up to maxOps operations in each branch.
+//
+// opsLeft counts down the comparisons and operations that are still allowed in the whole transaction, including nested
+// transactions.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

@@ -74,8 +74,8 @@ func (s *watchServer) init() {
 	}
 }
 
-// wakeOnStop wakes every stream when the server or the [watchcache.Hub] stops, so that a waiting stream need not select
-// on their stop channels.
+// wakeOnStop waits until the server or the [watchcache.Hub] stops, and then wakes every stream. This saves each
+// waiting stream from selecting on the two stop channels.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:

@@ -261,7 +261,8 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	return nil
 }
 
-// wholeResponse is an encoded WatchResponse. It is sent once.
+// wholeResponse is an encoded WatchResponse that is assembled in memory. It can be sent only once, because sending
+// frees its buffers.
 type wholeResponse struct {
 	parts [][]byte
 	size  int
@@ -271,7 +272,8 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add appends n bytes to the response. It passes encode a buffer with room for them, and encode appends the bytes.
+// add appends n bytes to the response. The callback must append these bytes to the given buffer, which has room for
+// them.
 func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.size += n
 	last := len(r.parts) - 1

@@ -81,8 +81,8 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	}
 }
 
-// raiseWantedRev raises p.wantedRev to revision, unless that revision is already wanted or reported to the client. It
-// reports whether it did. If so, the watch owes the client a progress notification.
+// raiseWantedRev raises p.wantedRev to revision and returns true. The watch then owes the client a progress
+// notification. If p.wantedRev or p.reportedRev has already reached revision, raiseWantedRev only returns false.
 func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
 		before := p.wantedRev.Load()

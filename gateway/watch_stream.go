@@ -24,8 +24,8 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's stream. It is nil if the transport does not implement AsyncReceiver, and after the
-	// client has half-closed the stream.
+	// underlying is the Watch call's server stream. It is set only if the transport implements AsyncReceiver. It is
+	// reset to nil when the client half-closes the stream.
 	underlying *serverStream
 	// arrivals receives the stream's requests without blocking. It is nil if the transport does not support that.
 	arrivals transport.AsyncReceiver
@@ -41,8 +41,8 @@ type watchStream struct {
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending, so that a busy stream can check for due progress notifications on only
-	// every nth call.
+	// turn counts the calls of handlePending. A busy stream uses the count to check for progress notifications only
+	// once in several calls.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
@@ -364,7 +364,9 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 	}
 	if d.Large {
 		if ws.corker != nil {
-			ws.corker.Uncork() // Sending a large delivery is slow, and must not hold up other streams.
+			// Sending a large revision is slow. Uncork first, so that the connection does not hold back other streams'
+			// messages.
+			ws.corker.Uncork()
 		}
 		return ws.deliverLarge(ctx, w, d)
 	}
@@ -391,16 +393,17 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes limits the size of a response with several revisions. It keeps the response below 4 MiB, the default
-// limit of gRPC's clients. The hub's own limit (watchcache.Config.ChunkBytes) is not enough, because the hub only
-// estimates the sizes of previous values.
+// maxMergedBytes limits the size of a watch response with several revisions. It keeps the response below 4 MiB, the
+// default limit of gRPC's clients. watchcache.Config.ChunkBytes cannot ensure this, because the watch cache only
+// estimates the size of each event's PrevKv.
 const maxMergedBytes = 3 << 20
 
 // sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.
 func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
-	// m.events[begin] is the first event of the current revision. sizeBefore is the size of the events before it.
+	// begin is the index in m.events at which the revision being encoded starts. sizeBefore is the size of
+	// m.events[:begin], in bytes.
 	begin, sizeBefore := 0, 0
 	for i, e := range d.Events {
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {

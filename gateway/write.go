@@ -92,7 +92,7 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// doAs runs a write on behalf of a caller, if the caller passes the permission check (a [users.Rule]).
+// doAs checks the user's permission with the given [users.Rule], and then runs the write op as that user.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = w.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = w.do(ctx, op, checked)

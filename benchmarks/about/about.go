@@ -42,7 +42,8 @@ func (a *About) Machine() {
 	a.Add("kernel", "%s", strings.TrimSpace(read("/proc/sys/kernel/osrelease")))
 }
 
-// Load adds a row with the machine's load average. when is "before" or "after" the measurement.
+// Load adds a row with the machine's load average. Pass "before" or "after", depending on whether the measurement
+// has run.
 func (a *About) Load(when string) {
 	words := strings.Fields(read("/proc/loadavg"))
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))

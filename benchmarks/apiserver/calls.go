@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// nodes is the number of leases, and also the number of pods.
+	// nodes is the number of simulated nodes. Each has one Lease and one Pod.
 	nodes      = 100
 	configMaps = 20
 

@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// child.use measures the CPU, memory and disk usage of the process. Each call of start replaces it.
+	// The use field measures the process's CPU, memory and disk usage. It is set anew each time the process starts.
 	use *process.Server
 }
 

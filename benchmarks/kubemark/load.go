@@ -164,7 +164,7 @@ func (l *load) scale(ctx context.Context, n int) {
 
 // roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
-	// Visit the deployments from last to first, whereas load.scale visits them from first to last.
+	// Visit the deployments from last to first. This is the opposite of the order in load.scale.
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)

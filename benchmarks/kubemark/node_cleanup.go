@@ -18,7 +18,8 @@ var nodeFolder = regexp.MustCompile(`Using (\S+) as root dir for hollow-kubelet`
 //
 // REQUIRES: the nodes have ended.
 func (c *cluster) tidyNodes() error {
-	// The nodes ignore TMPDIR, so the paths of their folders must be taken from their log.
+	// The hollow nodes ignore TMPDIR when they create their temporary folders. So read the folders' paths from the
+	// nodes' log.
 	log, err := os.ReadFile((&child{name: hollowNodes, dir: c.dir}).log())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

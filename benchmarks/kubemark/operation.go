@@ -14,7 +14,7 @@ import (
 
 // operation is a maintenance procedure that is carried out on the store while the load runs.
 type operation struct {
-	// members is the required initial number of members.
+	// members is the number of members that the store must have when the operation begins.
 	members int
 	run     func(context.Context, *turn) error
 }
@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // calls that failed from the start of this step until the next step began or the load ended
+	failed int // the number of calls that failed during this step, or in the pause after it
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -40,8 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Store the negated number of calls that failed before this step. settleFailures later adds the new total, which
-	// leaves the number of failures since the step began.
+	// The step's failure count is the difference between two running totals. Subtract the current total here.
+	// settleFailures adds the later total when the step is over.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -51,7 +51,8 @@ func table(w io.Writer, title string, head []string, rows [][]string) error {
 	return t.Flush()
 }
 
-// perStore returns a header row: the leading titles, followed by a copy of columns for each store.
+// perStore returns a table's header row. The row starts with the leading titles, and then repeats the given columns for
+// each store.
 func (r *report) perStore(leading []string, columns ...string) []string {
 	head := leading
 	for _, store := range r.plan.stores {
@@ -133,8 +134,8 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
 }
 
-// decidingP99 returns the p99 latency that decides whether an SLO is met. It also names the kind of request with that
-// latency.
+// decidingP99 returns the p99 latency to compare with an SLO's bound, and a label for it. For an SLO on requests, it
+// picks the kind of request with the highest p99. For pod startup, it returns the p99 over all pods.
 func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

@@ -73,7 +73,7 @@ func newStore(dir, name string, b binaries, members int) *store {
 	return s
 }
 
-// member returns the process of member i, with extra flags appended. It does not start the process.
+// member prepares the process of member i, but does not start it. The given flags are appended to its command line.
 func (s *store) member(i int, more ...string) *child {
 	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
 	return &child{

@@ -248,8 +248,7 @@ func delta(
 	return d
 }
 
-// storageOf returns the name for a kind of store request. The name joins the metric labels "operation" and
-// "resource".
+// storageOf joins the metric labels "operation" and "resource". The result names a kind of request to the store.
 func storageOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }

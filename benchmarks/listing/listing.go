@@ -48,7 +48,7 @@ const (
 	chunkResponse  = 1
 )
 
-// ListPage lists the first page of the keys that begin with prefix, as a stream.
+// ListPage uses RangeStream to list the first PageKeys keys that begin with prefix.
 func ListPage(ctx context.Context, conn *grpc.ClientConn, prefix string) (Result, error) {
 	return list(ctx, conn, Stream, prefix, PageKeys)
 }

@@ -245,8 +245,8 @@ func (r *run) outstanding() (missing, open int) {
 	return missing, open
 }
 
-// note records the outcome of a request. A successful progress request is recorded later, by the watcher that
-// receives the notification.
+// note records the outcome of a request. It skips a successful progress request: the watcher records that request
+// when the progress notification arrives.
 func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
 	case err == nil && kind == Progress:
@@ -439,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Compact each server only once, even if several addresses lead to it. The transaction above creates a key, so
-		// it fails on a server that this loop has already visited.
+		// Several addresses may lead to the same server, which must be compacted only once. The transaction above
+		// creates a key only if the key is absent. So it succeeds only on the first visit to a server.
 		if !t.Succeeded {
 			continue
 		}

@@ -90,7 +90,7 @@ func (w *watcher) follow() error {
 	}
 }
 
-// askProgress sends a progress request, and records its due time.
+// askProgress sends a progress request. The request's latency is measured from due, its scheduled send time.
 func (w *watcher) askProgress(due time.Time) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

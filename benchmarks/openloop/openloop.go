@@ -13,7 +13,7 @@ import (
 type Arrivals struct {
 	mean   float64 // the mean interval, in seconds
 	random *rand.Rand
-	last   float64 // the latest due time, in seconds since the start
+	last   float64 // the previous result of Next, in seconds since the start
 }
 
 // NewArrivals returns arrivals at an average rate per second. The same seed gives the same times.
@@ -83,7 +83,7 @@ func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to
 // be sent.
 func (r *Recorder) Done(due time.Time) { r.Took(due, time.Since(due)) }
 
-// Took records the latency of a request with the given due time.
+// Took records the latency of a request. The first argument is the time at which the request was scheduled to be sent.
 func (r *Recorder) Took(due time.Time, took time.Duration) {
 	if due.Before(r.from) || !due.Before(r.to) {
 		return

@@ -19,12 +19,13 @@ type Goal struct {
 	Sheet, Row, Peer, Metric string
 	// Bound is the limit to meet. By default it is an upper limit on a ratio: the measurement divided by the baseline.
 	Bound float64
-	// AtLeast makes Bound a minimum.
+	// AtLeast is set if the goal's Bound is a lower limit instead of an upper limit.
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against selects the baseline for the ratio. If it names a row, the baseline is the same server's result in that
-	// row. If it is empty, the baseline is the result of the last server (record.File.Last) in the goal's own row.
+	// Against names the table row that holds the baseline for the ratio. The baseline is then the same server's result
+	// in that row. If Against is empty, the baseline is the result of the run's baseline server (record.File.Last) in
+	// Goal.Row.
 	Against string
 }
 

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page. It has one chart per metric. Each chart shows the rows of all the result tables that
-// section.sheets names.
+// section is a part of the page, with one chart per metric. Each chart combines the rows of the result tables listed in
+// section.sheets.
 type section struct {
 	title, text string
 	sheets      []string

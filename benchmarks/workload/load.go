@@ -17,8 +17,8 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys in a put or get load; 0 means the default.
 	keys int
-	// folder is the path segment before each key's number. The default is readFolder for a get load, and Name for a put
-	// load.
+	// folder is the path segment before each key's number. If it is empty, get requests use readFolder, and put
+	// requests use Load.Name.
 	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
 	// resource.
@@ -63,7 +63,8 @@ var Grouped = []Load{
 	},
 }
 
-// groupedResources has one resource for each raft group. Config maps are stored in the default group.
+// groupedResources has one resource from each raft group. "configmaps" stands for the core group, which holds the keys
+// that no other group owns.
 var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
 // Large are loads with unusually large values, like a large config map or custom resource.

@@ -10,8 +10,8 @@ import (
 	"text/tabwriter"
 )
 
-// Handler serves a text page that shows the state of each [gate], the busy queues, each [flow] (one client's requests
-// for one resource), and the estimated sizes of lists.
+// Handler serves a plain-text debug page. The page shows each concurrency limit ([gate]), the busy queues, the
+// estimated sizes of lists, and each [flow]. A flow is one client's requests for one resource.
 func (l *Limiter) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {

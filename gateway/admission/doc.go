@@ -1,6 +1,8 @@
-// Package admission decides whether a request may run now, must wait, or is refused (see [2] in gateway/doc.go). The
-// gateway calls [Limiter.Arrive] before it serves a call, [Visit.Wait] or [Ticket.Enqueue] if it has to wait, and
-// [Visit.Leave] at the end. pkg/entrance limits connections.
+// Package admission decides whether a request may run now, must wait, or is refused. It is step [2] in the diagram in
+// gateway/doc.go. Connections are limited elsewhere, by pkg/entrance.
+//
+// The gateway calls [Limiter.Arrive] before it serves a request, and [Visit.Leave] afterwards. If the request has to
+// wait, the gateway also calls [Visit.Wait] or [Ticket.Enqueue].
 //
 // # Files
 //
@@ -18,11 +20,13 @@
 //
 // # Seats and queues
 //
-// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return, judged
-// by earlier lists of the same kind. A request that finds no free seat waits in a fair queue, as in kube-apiserver. A
-// flow consists of the requests of one client for one resource. Shuffle sharding gives each flow a few of the many
-// queues, so that a flood fills only its own queues. Queues are bounded in length, bytes and time. A request that
-// exceeds a bound gets etcd's error "too many requests".
+// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return. The
+// estimate comes from earlier lists of the same kind.
+//
+// A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
+// client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
+// own queues. Queues are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many
+// requests".
 //
 // While seats are free and nobody waits, a request needs only one atomic operation. Otherwise it waits in the queues
 // with a [Ticket], which does not need a goroutine.

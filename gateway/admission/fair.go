@@ -19,9 +19,11 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the duration that a queue is charged in advance when one of its requests starts. After a
-	// stall, the average duration (fairQueues.guess) is far too high. An uncapped charge would then delay the queue's
-	// other requests until the request ends and the charge is corrected.
+	// maxDurationEstimate caps the estimated duration of a request. When a request starts, its queue is charged for the
+	// estimate. The charge is corrected only when the request ends.
+	//
+	// The estimate is the average duration (fairQueues.guess), which is far too high after a stall. Without the cap,
+	// the excess charge would delay the other requests in the queue.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -70,10 +72,10 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual clock. When a request is dispatched, the clock advances to the start time of the request's
-	// queue. If no other request is waiting, the clock advances to fairQueues.latest instead.
+	// now is the virtual clock. Dispatching a request advances the clock to the virtual start time of that request's
+	// queue. If no other request is waiting, the clock advances further, to at least the start time of every queue.
 	now time.Duration
-	// latest is an upper bound on the virtual start times (queue.start) of all queues.
+	// latest is a time on the virtual clock (fairQueues.now). No queue has a later start time (queue.start).
 	latest time.Duration
 	// guess is how long a request is expected to hold its seats.
 	guess    time.Duration
@@ -142,8 +144,8 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		// No request is waiting. Advance the virtual clock to at least every queue's start time, so that past usage
-		// delays no queue.
+		// No request is waiting, so forget past usage. Advance the virtual clock far enough that no queue's start time
+		// is in the future.
 		f.now = f.latest
 	}
 }

@@ -53,7 +53,7 @@ const oneWaiting = 1 << 32
 func waitingIn(state uint64) int64 { return int64(state >> 32) }
 func seatsIn(state uint64) int64   { return int64(state & (oneWaiting - 1)) }
 
-// newGate returns a gate with limit seats. REQUIRES: limit > 0.
+// newGate returns a gate with the given number of seats. REQUIRES: limit > 0.
 func newGate(name string, limit int, clock clock.Clock) *gate {
 	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: initialDurationEstimate}}
 }

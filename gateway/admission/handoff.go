@@ -1,7 +1,7 @@
 package admission
 
-// A Handoff collects waiting requests that a [gate] has just given seats, so that they can be resumed outside the
-// gate's lock. A Handoff belongs to one goroutine, which calls Notify after releasing all its locks.
+// A Handoff collects the waiting requests to which a [gate] has just assigned seats. It lets these requests be resumed
+// outside the gate's lock. A Handoff belongs to one goroutine, which calls Notify after releasing all its locks.
 type Handoff struct {
 	first, last *waiter
 	finished    []*Ticket

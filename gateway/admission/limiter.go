@@ -25,8 +25,8 @@ const (
 	DefaultMaxMutatingInflight = 200
 )
 
-// maxLimit is the largest concurrency limit that can be set for a resource. estimate.width also uses it to clamp
-// RangeRequest.Limit.
+// maxLimit is the largest concurrency limit that can be set for a resource. It also caps a client's RangeRequest.Limit
+// when the size of a list is estimated.
 const maxLimit = 1 << 20
 
 // Password checks may use at most 1/passwordShare of the processors.
@@ -43,7 +43,7 @@ type Config struct {
 	// Resources limits the seats of individual resources, such as pods. MaxInflight and MaxMutatingInflight
 	// still apply.
 	Resources route.Numbers
-	// Prefix is the prefix of the resources' keys. "" means kube-apiserver's default.
+	// Prefix is kube-apiserver's --etcd-prefix. It defaults to /registry.
 	Prefix route.Prefix
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
 	MaxWait time.Duration
@@ -61,7 +61,7 @@ func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
 
-// reason is the outcome of a wait.
+// A reason records why a request was rejected, or that it was admitted.
 type reason uint8
 
 const (

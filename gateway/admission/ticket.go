@@ -16,7 +16,8 @@ type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
 
-	// notify is called with the ticket when the request is admitted or refused. Visit.Wait leaves it nil.
+	// notify is the callback passed to Enqueue. It is called when the request is admitted or refused. It is nil for the
+	// tickets of [Visit.Wait], which waits on a channel instead.
 	notify func([]*Ticket)
 	// done and timer are used only by Visit.Wait.
 	done  chan struct{}
@@ -119,8 +120,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// dequeue returns false if the request has already left the queue and got its seats. A [Handoff] then calls
-	// Ticket.onSeated, which releases the seats.
+	// If dequeue returns false, the request has just been given its seats and has left the queue. Ticket.onSeated will
+	// then see that t.over is set, and release the seats.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

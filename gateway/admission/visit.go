@@ -108,9 +108,9 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits until a wide list (see [Visit.IsWideList]) may use a CPU. On success, the caller must
-// call ReleaseProcessor before sending data to the client. Wide lists share half of the CPUs, which leaves the
-// other half for urgent requests.
+// AcquireProcessor waits for a free CPU slot. The slots limit wide lists, which take more than one seat, to half of the
+// CPUs. The other half stays free for urgent requests. On success, the caller must call ReleaseProcessor before sending
+// data to the client.
 //
 // REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {

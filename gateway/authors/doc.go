@@ -1,19 +1,19 @@
 // Package authors uses kube-apiserver's audit events to find the users who made the changes in the history.
 //
 // [Webhook] receives the events, and reduces each successful write to an auditlog.Request (event.go). [Finder] compares
-// a version of an object with the requests that were made for the same key at about the same time (match.go). It does
-// so when the history is read, so events may arrive late, twice, or in any order.
+// a version of an object with the requests that were made for the same key at about the same time (match.go). This
+// comparison happens only when the history is read, so events may arrive late, twice, or in any order.
 //
 // # Invariants
 //
-//  1. Only a verified client certificate with an allowed common name may send events.
-//  2. From the bodies in an event, only an object's name, UID and resource version are kept. No part of
-//     the bodies is logged or sent back.
+//  1. A client may send events only if its certificate is verified and has an allowed common name.
+//  2. An event may contain request and response bodies. Only an object's name, UID and resource version
+//     are kept from them. No part of a body is logged or sent back.
 //  3. If a request matches a change's key and time, its sender counts as an author, unless other evidence
 //     rules the request out. So if two requests fit equally well, both senders are shown.
-//  4. An author is marked as exact only if the response to the request names the version or the deleted
-//     object. A patch may have had no effect, so it needs more evidence: the object's managed fields
-//     must also show the request's field manager and time.
+//  4. Author.Exact is set only if the response to the request identifies the new version or the deleted
+//     object. For a patch that is not enough, because a patch that changes nothing returns the existing
+//     version. So the object's managedFields must also show the patch's field manager and time.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

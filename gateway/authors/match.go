@@ -33,9 +33,10 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors implements historyclient.AuthorsFunc. If it cannot read all the requests that may have made the change, it
-// returns only the users who certainly made it, if any. A guess from an incomplete set of requests could name the wrong
-// user.
+// Authors returns the users who may have made a change. It implements historyclient.AuthorsFunc.
+//
+// If some relevant requests cannot be read, a guess could name the wrong user. Authors then returns only the users who
+// certainly made the change, if any.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -77,8 +78,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request's response has the change's revision, or lists the object as deleted. The
-	// request probably made the change, but a request that changed nothing could get the same response.
+	// namedMatch means that the request probably made the change: the response names the change's revision, or lists
+	// the object as deleted. This is not proof, because a request that changed nothing could get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -185,16 +186,16 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields says that another field manager made the change. That is not reliable if the change only
-		// removes fields: kube-apiserver adds no entry for such a write, and the client can forge the existing entries.
-		// In that case, r may still have made the change.
+		// According to managedFields, the change came from a different field manager than the request's. But
+		// managedFields is unreliable for a change that only removes fields: kube-apiserver adds no entry for it, and
+		// the client can forge the existing entries. So the request may still have made such a change.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
 		return noMatch
 	case !c.managedFieldsConfirm(r):
-		// A matching revision does not prove that r wrote this version. r may be a patch that changed nothing, and such
-		// a patch returns the existing version.
+		// Request r may be a patch that changed nothing. Such a patch returns the revision of the existing version. So
+		// a matching revision does not prove that r wrote this version.
 		return min(c.matchRevision(r), maybeMatch)
 	}
 	return c.matchRevision(r)
@@ -203,8 +204,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 // managedFieldsConfirm reports whether the object's managedFields show that r's field manager made the change. It
 // ignores managedFields entries from before r started. Times are compared in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// A write to the scale subresource leaves no timestamp in managedFields, and scaling to 0 leaves no entry at all.
-	// So only check that scaling could have made the change.
+	// managedFields cannot confirm a write to the scale subresource. Such a write leaves no timestamp there, and
+	// scaling to 0 leaves no entry at all. Check instead that scaling could have made the change.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -283,8 +284,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// If the object had finalizers, r has certainly removed it. Otherwise r may be an ordinary
-		// update that succeeded while another request removed the object.
+		// The audit event shows that request r left the object without finalizers. If the object had finalizers before,
+		// r has certainly removed the object. Otherwise r may be an ordinary update, and another request may have
+		// removed the object.
 		if hadFinalizers {
 			return certainMatch
 		}

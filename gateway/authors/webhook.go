@@ -22,7 +22,8 @@ const Path = "/audit"
 const (
 	// maxEventBytes limits the size of one event, including its bodies. Batches are read one event at a time.
 	maxEventBytes = 8 << 20
-	// maxBatches limits how many batches are read concurrently. Any additional batch waits for at most maxWait.
+	// maxBatches limits how many batches of audit events the webhook reads concurrently. Any additional batch waits for
+	// at most maxWait.
 	maxBatches = 4
 	maxWait    = 2 * time.Second
 	// readTimeout limits the time to read a batch. It equals kube-apiserver's timeout for sending one.

@@ -28,7 +28,8 @@ type Config struct {
 	Leads func() bool
 	// Revision returns the newest revision.
 	Revision func() int64
-	// Compact drops the history below a revision. It returns mvcc.ErrCompacted if the revision is already compacted.
+	// Compact compacts the store at the given revision. It returns mvcc.ErrCompacted if that revision is already
+	// compacted.
 	Compact func(ctx context.Context, revision int64) error
 
 	Clock  clock.Clock
@@ -103,8 +104,8 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Allow half a tick of slack. If the last compaction's tick came late, the next compaction is due slightly less
-	// than r.interval later, and must not be skipped.
+	// Compact up to half a tick early, because ticks jitter. If the last compaction ran on a late tick, slightly less
+	// than r.interval has passed when the next one is due. Without the slack, that compaction would wait an extra tick.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

@@ -34,8 +34,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it: if it is set, Run assumes that
-	// the caller is a Follower (see creator.isFatal).
+	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it, because Run uses it to tell a
+	// Follower from a one-off backup (see creator.isFatal).
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -54,8 +54,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A continuous backup (a [Follower]) needs a member that has a quorum; isFatal explains why. A one-off backup does
-	// not. Only a Follower sets onBegin.
+	// A one-off backup accepts a member without a quorum. A continuous backup needs a quorum (see isFatal).
+	// onBegin is set only for a continuous backup, which a [Follower] takes.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -82,8 +82,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip marks the newest stored revision in the [backup.Line] that the previous backup belongs to. It is zero if
-	// there is no such revision.
+	// tip identifies the newest stored revision in the previous backup's [backup.Line], an unbroken sequence of
+	// revisions. It is zero if there is no such revision.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -105,7 +105,7 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
-		// This member is already known to have a CORRUPT alarm. Do not make it take another checkpoint.
+		// The member at conn is already known to have a CORRUPT alarm. Do not make it take another checkpoint.
 		return errSuspect
 	}
 	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
@@ -126,8 +126,8 @@ func (c *creator) isFatal(err error) bool {
 	// A one-off backup falls back to a full backup after any error.
 	//
 	// A [Follower] (c.onBegin is set) falls back only if the cluster's revisions have diverged from the repository's.
-	// The RPC also fails if the member has no quorum, is a learner or runs an older version. A Follower must not fall
-	// back then, because a full backup from that member would needlessly start a new [backup.Line].
+	// Other errors can mean that the member has no quorum, is a learner or runs an older version. A full backup from
+	// such a member would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -192,8 +192,9 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments (files of changes) under this name. If so, use the name only if the
-		// member confirms that its data continues from the last segment. Otherwise try the next name.
+		// The repository may already have segments (files of changes) for this line, left by a failed backup. In that
+		// case, use the line only if the member confirms that its revisions continue from the last segment. Otherwise
+		// try the next line name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -18,11 +18,11 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the rate of unscheduled backups. Such a backup starts at least minSpacing*FollowConfig.Interval
-	// after the start of the last successful backup.
+	// minSpacing is the minimum time from the start of a successful backup to the start of an unscheduled one. Its unit
+	// is FollowConfig.Interval.
 	//
 	// A Follower takes an unscheduled backup when the cluster compacts changes that the Follower has not stored yet.
-	// Without this limit, a client that keeps compacting at the newest revision would cause a backup in every Interval.
+	// Without minSpacing, a client that keeps compacting at the newest revision would cause a backup in every Interval.
 	minSpacing = 5
 )
 
@@ -54,8 +54,8 @@ type Follower struct {
 	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// next marks the revision at which the next segment (a file of changes) starts. If next is nil, no segments are
-	// stored until a new backup begins.
+	// The field next holds the revision at which the follower continues to store changes. While it is nil, the follower
+	// stores no changes. A new backup sets it again.
 	next *position
 	// restorable is true if the stored backups and changes can restore the state at Follower.next.
 	restorable bool
@@ -125,8 +125,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Skip pruning after a failed backup, so that the next attempt can reuse the files that are already stored.
-		// The exception is a backup that failed because the disk is full.
+		// Prune after a successful backup, or if the disk is full. Do not prune after other failures, so that the next
+		// attempt can reuse the files that are already stored.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -202,9 +202,10 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. Estimate its age as the time from it to
-		// the previous backup p, plus 1.5 backup intervals. One interval stands for the time since p, and the half
-		// allows for jitter.
+		// Take a full backup if the last full backup is older than FullEvery. Its age is estimated as the sum of:
+		//   - its age at the time of the previous backup, p
+		//   - one backup interval, for the time since p
+		//   - half an interval, to allow for jitter
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,8 +219,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	// An unconfirmed backup may be stale, for example because its member had no quorum. So it does not prove that the
-	// repository has caught up.
+	// Do not mark the repository as up to date if the backup may be stale, for example because the member had no
+	// quorum.
 	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
 	}

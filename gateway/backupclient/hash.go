@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// hashLimit is how long a member may take to compute a hash, for which it reads its whole store.
+// hashLimit is the timeout for a HashKV call. It is long because the member must read its whole store.
 const hashLimit = 30 * time.Minute
 
 // Hash returns a member's HashKV at a revision.

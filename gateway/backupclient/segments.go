@@ -144,9 +144,9 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine checks that the current [backup.Line] still has a backup, because segments cannot be restored without one.
-// If all its backups are gone, for example because another writer pruned them, checkLine stops storing segments and
-// asks for a new backup. If the repository cannot be read, checkLine does nothing.
+// checkLine checks that the repository still has a backup from which the new segments can be restored. Any backup in
+// their [backup.Line] will do. If none is left, for example because another writer has pruned them, checkLine stops
+// storing segments and asks for a new backup. If the repository cannot be read, checkLine does nothing.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
@@ -167,7 +167,7 @@ func (s *segmenter) checkLine(ctx context.Context) {
 	defer s.mu.Unlock()
 	switch {
 	case s.next != from || s.baseID != baseID:
-		// A concurrent backup has changed these fields since they were read above, so do nothing.
+		// Do nothing: a concurrent backup has changed s.next or s.baseID while s.mu was unlocked.
 	case other >= 0:
 		s.baseID = c.Backups[other].ID
 	default:

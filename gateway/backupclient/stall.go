@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// stallLimit is how long a member may be silent in the middle of a transfer. Keepalives do not detect a member whose
-// disk hangs.
+// stallLimit is how long a member may be silent in the middle of a transfer. Keepalives cannot replace this limit,
+// because a member whose disk hangs still answers them.
 const stallLimit = 2 * time.Minute
 
 // beginLimit is how long a member may take to begin a backup.

@@ -22,8 +22,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// m sent no health report, so a client may have just taken a backup from it. Do not warn that a backup is
-			// late.
+			// Without a health report, m's backups are unknown. One may have just been taken, so do not warn that a
+			// backup is late.
 			knownSince = now
 			continue
 		}
@@ -78,8 +78,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Backups that are irregular or very close together were probably taken by hand. A member may record a backup up to
-	// sampleInterval late, so the thresholds allow for that error.
+	// Assume that backups are manual if they are irregular or very close together. The thresholds include a margin,
+	// because a member may record a backup up to sampleInterval late.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

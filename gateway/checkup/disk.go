@@ -52,7 +52,8 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// The fields below describe the last warning. If no warning is active, level is Good.
+	// The fields below describe the last warning that was logged. Once the disk has enough free space again,
+	// diskLog.level is reset to [Good].
 	level Level
 	left  uint64
 	at    time.Time

@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// A [sample] records these metrics, in addition to those that [rules] checks against a limit.
+// A [sample] records these metrics. It also records the metric of each [rule].
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -38,7 +38,8 @@ const (
 // A rule produces a Finding if any series of a metric exceeds a limit.
 type rule struct {
 	metric string
-	// window is 0 for a gauge. For a counter, the limit applies to the increase within this window.
+	// window is the period over which a counter's increase is measured and compared with rule.limit. It is 0 if the
+	// metric is a gauge.
 	window time.Duration
 	limit  float64
 	Finding
@@ -97,7 +98,8 @@ type sample struct {
 	at time.Time
 	// series holds the values of the metrics that rules refer to, indexed by metric name and then by labels.
 	series map[string]map[string]float64
-	// syncs and waits are cumulative histograms. Each maps a bucket's upper bound to its number of observations.
+	// syncs is the histogram of log sync durations, and waits is the histogram of admission wait times. Both map a
+	// bucket's upper bound to its cumulative count.
 	syncs, waits map[float64]float64
 	// expires holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	expires map[string]time.Time
@@ -170,8 +172,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 }
 
 // p99 returns the 99th percentile of the observations made between two samples of a histogram, or 0 if there are none.
-// It always discards at least the slowest minOutliers observations, even if they are more than 1%. The result is
-// rounded up to a bucket's bound, and capped at the last finite bound.
+// It ignores the slowest 1% or the slowest minOutliers observations, whichever is more. The result is rounded up to a
+// bucket's bound, and capped at the last finite bound.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

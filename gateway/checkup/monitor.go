@@ -146,7 +146,7 @@ func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 	if r == nil {
 		return nil
 	}
-	text, _ := json.Marshal(r) // On error, text is nil, which means "no report" to the requester.
+	text, _ := json.Marshal(r) // If Marshal fails, text is nil. The requester treats nil as "no report".
 	return text
 }
 

@@ -15,7 +15,8 @@ const (
 	Bad  Level = "bad"
 )
 
-// These topics say which aspect of a member a [Finding] is about. The console shows one value for each topic.
+// These topics say which aspect of a member a [Finding] is about. The console shows one measurement per topic for each
+// member.
 const (
 	TopicDisk        = "disk"
 	TopicSync        = "sync"

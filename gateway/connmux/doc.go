@@ -5,10 +5,11 @@
 // credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2, the Mux passes it
 // to the HTTP server. Otherwise gRPC keeps the connection, and uses its own HTTP/2 transport on it, even over TLS.
 //
-// A client that offers both HTTP/2 and HTTP/1.1 may be curl, a gRPC client built on net/http, or a proxy that sends
-// both gRPC calls and plain HTTP requests. Such a client gets HTTP/2, and gateway/transport serves both its gRPC calls
-// and its HTTP requests. If grpc-go is used instead of gateway/transport, the connection goes to net/http, because
-// grpc-go cannot serve HTTP requests. net/http then forwards the gRPC calls to grpc-go, as in etcd.
+// Some clients offer both HTTP/2 and HTTP/1.1, such as curl, proxies, and gRPC clients built on net/http. They get
+// HTTP/2, and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds.
+//
+// grpc-go cannot serve plain HTTP requests. So if grpc-go is used instead of gateway/transport, the connections of
+// these clients go to net/http. net/http then forwards the gRPC calls to grpc-go, as in etcd.
 //
 // # Invariants
 //

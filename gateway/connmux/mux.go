@@ -59,9 +59,9 @@ type Mux struct {
 	// if the gRPC server cannot serve plain HTTP requests (Config.OnlyGRPC).
 	http2Conns sync.Map
 
-	// limiter limits the number of connections. It also tracks the pending connections, which neither the gRPC
-	// server nor the HTTP server has taken over yet. The Close method closes the pending connections, because they
-	// would delay gRPC's shutdown.
+	// limiter limits the number of connections. It also tracks the pending connections, which neither the gRPC server
+	// nor the HTTP server has taken over yet. Mux.Close closes the pending connections, because they would delay gRPC's
+	// shutdown.
 	limiter *entrance.Limiter
 }
 
@@ -146,8 +146,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands wrapped, a wrapper around c, to the HTTP server. It always returns an error, which makes gRPC
-// abandon its handshake.
+// passToHTTP hands the connection c to the HTTP server, which receives the given wrapper in place of c. It always
+// returns an error, which makes gRPC abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()
@@ -171,8 +171,7 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// handshakeFailed logs the cause of a failed TLS handshake. The log is needed because the client gets few
-// details about the failure.
+// handshakeFailed logs the cause of a failed TLS handshake, because the client is told little about the cause.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
 		return // The client has disconnected, as port probes do.

@@ -40,8 +40,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To hold the query parameters "of", "from" and "to". "of" selects objects or keys (see scopeOf), or
-	// all objects if it is empty. "from" and "to" give the period.
+	// Of, From and To hold the URL query parameters of the same names. The field Of selects objects or keys (see
+	// scopeOf), and is empty for all objects. The fields From and To bound the period.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -161,8 +161,8 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs collects the newest changes, each as a pair of versions. It is trimmed to maxPairs and maxPairBytes whenever it
-// grows to twice one of these limits.
+// pairs is a list of the newest changes. Each element holds a key's versions before and after one change. The list is
+// trimmed to maxPairs and maxPairBytes whenever it grows to twice one of these limits.
 type pairs struct {
 	all   []pair
 	bytes int
@@ -228,8 +228,8 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious fills in the pair's earlier version, if the store still has it. readByRevision loads only the later
-// version.
+// loadPrevious sets one.before to the version of the key that precedes one.after, if the store still has that version.
+// It completes the results of readByRevision, which loads only one.after.
 func (c *console) loadPrevious(one *pair) error {
 	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -311,8 +311,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next, older page start at revision nextRev. newestRev is the revision at which the current page
-// starts.
+// continueAt sets the revision at which the next page of older changes starts, normally nextRev. newestRev is the
+// revision at which the current page starts.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
 		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of

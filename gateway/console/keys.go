@@ -24,7 +24,8 @@ const pageLength = 200
 type entry struct {
 	Name, Key string
 	IsFolder  bool
-	// Count is the number of keys in a folder, or 0 if the keys were not counted.
+	// Count is the number of keys in the entry, and Bytes is the approximate size of their values. Both are 0 if the
+	// keys were not counted.
 	Count, Bytes int64
 	// IsPartly is set if Count and Bytes are only lower bounds.
 	IsPartly bool
@@ -147,7 +148,8 @@ func keyAfter(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// nextKey is the key at which the listing continues, or nil if the page is full or no key can follow.
+	// nextKey is the key at which to continue filling the current page. It is nil once the page is complete, because it
+	// is full or because no key can follow.
 	nextKey []byte
 	// end is the range end, as in a Range request.
 	end []byte
@@ -164,7 +166,8 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// If name contains a slash, the entry is the folder that ends at that slash. A leading slash does not count.
+	// If name contains a slash, list a folder instead of the key. The folder's name ends at the first slash, not
+	// counting a leading one.
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true
@@ -180,8 +183,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is how many keys of a folder are counted between two checks of the time limit (countTime). The first
-	// fewKeys keys of each folder are always counted, even after the time is up.
+	// fewKeys sets how often the time limit (countTime) is checked: after every fewKeys keys of a folder. So a folder's
+	// first fewKeys keys are always counted, even if the time is up.
 	fewKeys = 250
 )
 

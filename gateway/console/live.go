@@ -19,7 +19,8 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// A newly opened page stops looking for older changes once it has found at least fewChanges changes.
+	// fewChanges is the number of changes that is enough for a newly opened page. With that many, the page stops
+	// looking for older changes.
 	fewChanges = 50
 	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads. Each later
 	// batch is twice as large as the one before.
@@ -30,7 +31,7 @@ const (
 
 type livePage struct {
 	problem
-	// Of is the user's text that selects the keys to show, such as "deployments/shop/web". It is empty for all keys.
+	// Of holds the filter that the user typed, such as "deployments/shop/web". If it is empty, the page shows all keys.
 	Of    string
 	Scope scope
 	changes
@@ -160,8 +161,8 @@ type changeRange struct {
 	hidesHeartbeats bool
 }
 
-// changesIn appends the changes selected by s to out.Changes. If some do not fit, it sets out.Next to the revision at
-// which to continue.
+// changesIn appends the changes selected by s to out.Changes. If there are more than maxChanges, it stops and sets
+// out.Next to the revision at which to continue.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

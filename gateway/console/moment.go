@@ -44,8 +44,10 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now". For the start of a period, use
-// [console.parseStart] instead, because a zero start means the beginning of the history.
+// momentOf parses a time or a revision. It returns the zero Moment for "now".
+//
+// NB: use [console.parseStart] for the start of a period. There the zero Moment would mean the beginning of the
+// history, and not the present.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -66,11 +68,11 @@ func (c *console) parseStart(text string) (member.Moment, error) {
 type pageMoment struct {
 	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string
-	// Revision is the newest revision at the shown moment. Millis is the moment in Unix milliseconds, if the user
-	// gave a time.
+	// Revision is the store's revision at the moment that the page shows. Millis is the time that the user entered, in
+	// Unix milliseconds, or 0 if the user entered no time.
 	Revision, Millis int64
-	// Lacks is set if the history does not reach back to the moment that the page shows. Since then tells where the
-	// history starts.
+	// Lacks is set if the page's moment is older than the history. In that case, pageMoment.Since holds the start of
+	// the history.
 	Lacks bool
 	Since *historypb.Head
 	// Action and Query are the URL path and the query parameter of the page's "Back to now" link.
@@ -101,8 +103,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// t.Lacks means that the requested time precedes the history. Only the page's first read can detect this, because
-	// later reads ask for a revision instead of that time. So never clear t.Lacks.
+	// Once t.Lacks is set, keep it: the requested time is before the start of the history. Only the page's first read
+	// can detect this, because later reads ask for a revision instead of that time.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// maxShown is the length in bytes at which a page truncates a value that is not a Kubernetes object.
+// maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
 const maxShown = 64 << 10
 
 type objectPage struct {

@@ -90,7 +90,7 @@ type placedCell struct {
 	Path string
 }
 
-// Cell returns the given column of member id's row in the table of members.
+// Cell returns one cell of the table of members, selected by member ID and column name.
 func (o overview) Cell(id, column string) placedCell {
 	return placedCell{o.Now.Members[id][column], "members." + id + "." + column}
 }
@@ -199,7 +199,7 @@ type level struct {
 	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
-	// Who names the resource with the most waiting requests. It is empty if no request is waiting.
+	// Who is the name of the resource with the most waiting requests. It is empty if no request is waiting.
 	Who  string `json:"who"`
 	most float64
 }

@@ -62,14 +62,14 @@ func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bo
 	return false, err
 }
 
-// scopeOf returns the scope that a user has named:
+// scopeOf parses a user's selection of keys for the History and Live pages. For example:
 //
-//	/registry/pods/sh      keys that begin with this
-//	shop                   a namespace, or else a resource
-//	deployments/           a resource
-//	deployments/shop/      its objects in a namespace
-//	deployments/web        its objects of that name, in any namespace
-//	deployments/shop/web   one object
+//	/registry/pods/sh      the keys with this prefix
+//	shop                   the namespace shop, or else a resource of that name
+//	deployments/           all deployments
+//	deployments/shop/      the deployments in the namespace shop
+//	deployments/web        the deployments named web, in any namespace
+//	deployments/shop/web   one deployment
 //
 // A deleted namespace or resource can still be named as long as the history has any of its keys.
 func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
@@ -144,8 +144,8 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Check that the namespace exists. The check reads the keys of all resources, which the user might not be allowed
-	// to do. So ignore its errors.
+	// Check that the namespace exists. Ignore errors from this check: it reads the keys of all resources, and the user
+	// might lack permission for some of those keys.
 	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -22,7 +22,7 @@ const replacedSpan = 24 * time.Hour
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's share of the total over all resources, in the column that the table is sorted by.
+	// Percent is the resource's value in the table's sort column, as a percentage of the total for all resources.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path that shows how many bytes of the resource were replaced or deleted over time. It is empty if
@@ -35,7 +35,7 @@ type resourceRow struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of names the one resource that the page shows. If Of is "", the page shows all resources.
+	// Of is the name of the resource on a page that shows a single resource. It is "" on the page for all resources.
 	Of        string
 	Columns   []column
 	CountedAt int64
@@ -102,7 +102,8 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.CountedAt = s.CountedAt.UnixMilli()
 }
 
-// countPatience is how long a page waits while the keys in the store are being counted.
+// countPatience is how long a page waits for the count of the store's keys. After that time the page is served without
+// the count.
 const countPatience = 150 * time.Millisecond
 
 // storedResources returns the stored resources that the caller may read, or nil while they are still being counted.

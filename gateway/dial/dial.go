@@ -32,8 +32,8 @@ type Config struct {
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer.
 	DialTimeout time.Duration
-	// AllowNoQuorum lets First fall back to a member without a quorum. It has no effect if User is set, because a login
-	// needs a quorum.
+	// AllowNoQuorum lets the function [First] connect to a member without a quorum, if no other member can serve. It
+	// has no effect if User is set, because a login needs a quorum.
 	AllowNoQuorum bool
 }
 
@@ -92,9 +92,9 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first makes one pass over the endpoints for [First]. On each new connection it calls the greet callback (logIn or
-// ping), and then onConnect. It returns the first connection on which both succeed, and the endpoints that refused a
-// call because they are learners.
+// first is a helper of [First] that tries the endpoints in order, each once. It connects to an endpoint, and calls
+// greet (logIn or ping) and then onConnect. If both succeed, it returns that connection. It also returns the endpoints
+// that refused a call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,
@@ -164,7 +164,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 		if cannotServe(err) {
 			return nil, err
 		}
-		return ctx, nil // Any other answer shows that the server is up.
+		return ctx, nil // The server is up, even if AuthStatus returned some other error.
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {

@@ -121,8 +121,8 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	return now, false
 }
 
-// lastTimeOfDay returns the most recent time, no later than now, at which the local clock showed a given time
-// of day. Only the hour, minute and second of the first argument are used.
+// lastTimeOfDay returns the most recent time at which the local clock showed the first argument's hour, minute and
+// second. The result is no later than now.
 func lastTimeOfDay(reading, now time.Time) time.Time {
 	for year, month, day := now.Date(); ; day-- {
 		at := time.Date(year, month, day, reading.Hour(), reading.Minute(), reading.Second(), 0, now.Location())

@@ -44,7 +44,7 @@ type Record struct {
 // Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
 // key.
 type Describer struct {
-	// Plain describes a value that is not a Kubernetes object. Its result becomes Record.Note.
+	// Plain is called for a value that is not a Kubernetes object. It returns the text for Record.Note.
 	Plain func(key, value []byte) string
 	// Authors looks up the Kubernetes users who may have made a change. It is set only by callers that run inside a
 	// member. If it is nil, Describe uses Version.Authors.

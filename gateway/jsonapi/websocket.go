@@ -84,7 +84,9 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 			}
 			_, _ = in.Write(append(message, '\n'))
 			if !streamsRequests(r) {
-				_ = in.Close() // End the body, because the handler starts the call only after that.
+				// The RPC takes a single request. Close the request body now, because the handler reads to EOF before
+				// it starts the RPC.
+				_ = in.Close()
 			}
 		}
 	}()

@@ -62,9 +62,9 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// On the untrusted connection, restore only the caller's address. Admission control needs it to tell clients
-		// apart. Use the last address in X-Forwarded-For, which grpc-gateway has appended. The client can forge the
-		// earlier ones.
+		// A client controls this call's metadata, so take only the client's address from it. Admission control needs
+		// the address to tell clients apart. Use the last address in X-Forwarded-For, which grpc-gateway has appended.
+		// The client can forge the earlier ones.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

@@ -4,9 +4,9 @@
 //
 // # Invariants
 //
-//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. Only a call on the trusted connection
-//     can assume a client's identity, and only while that client's own call is running. A call on the untrusted
-//     connection cannot, because clients control its metadata.
+//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. A call on the trusted connection can
+//     impersonate a client, but only while that client's own call is running. A call on the untrusted connection
+//     never impersonates a client, because clients control the call's metadata.
 //  2. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.

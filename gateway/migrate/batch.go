@@ -28,9 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is used in the error message for a revision r that deletes too many keys for one batch
-	// (errTooLarge). The message tells the user to compact the source at r+spreadRevisions. The migration can then
-	// spread the deletions over the compacted revisions (see [gap]).
+	// spreadRevisions is how far past an oversized revision the user is told to compact the source (see errTooLarge).
+	// If that revision deletes many keys, the migration can then spread the deletions over the compacted revisions (see
+	// [gap]).
 	spreadRevisions = 100
 )
 
@@ -186,8 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a [gap] lack some of the source's changes, which is allowed only for compacted revisions. So
-	// compact the destination up to the last added revision, but not beyond the end of the gap.
+	// Some of the source's changes are missing from the revisions in a [gap]. Only compacted revisions may be
+	// incomplete. So compact the destination up to the last added revision or the end of the gap, whichever is lower.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
@@ -218,15 +218,18 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response. If sendErr is not nil, it instead reads until the stream fails, to learn why Send failed.
+// receive reads one response from the destination.
+//
+// After a failed stream.Send, pass that error as sendErr. receive then reads until stream.Recv fails too, because Recv
+// reports the real cause.
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
 		// The destination has refused a batch as too large. The wording of this error differs between releases, but
 		// always contains "batch".
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// The oversized revision must be the last one in the refused batch: it filled the batch, so no later
-			// revision was added.
+			// Blame the last revision of the refused batch. An oversized revision fills its batch, so no other revision
+			// can follow it there.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if it deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

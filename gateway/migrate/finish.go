@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed, and Compared is the revision at which it was computed. Compared
-	// can be lower than Revision, because leases can expire after the comparison.
+	// Hash is the hash on which both clusters agreed, at the revision FinishResult.Compared. That revision can be lower
+	// than FinishResult.Revision, because leases can expire after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -112,7 +112,8 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errLeftBehind) {
-		// The source has compacted the changes, so count all its later revisions as lost writes.
+		// The source has compacted the changes, so they cannot be examined. Assume that every revision after the given
+		// one was a client write.
 		return w.head - revision, nil
 	}
 	return w.count, err
@@ -122,8 +123,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Read the users before catching up with the source. Reading them may require a slow snapshot download, and doing
-	// that later would delay the clients that are waiting to switch to the destination.
+	// Fetch the source's users first, because that may require a slow snapshot download. After the catch-up below, the
+	// download would delay the clients that are waiting to switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -177,8 +178,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// Another run of the migration may still advance the destination's revision. If that happens, check again that no
-	// client has written to the source, and retry at the new revision.
+	// Finish fails if another run of the migration has advanced the destination's revision. In that case, retry at the
+	// new revision. Before each attempt, check that no client has written to the source.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err
@@ -240,8 +241,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns the destination's progress. It asks each URL at most once. An error from the server is a gRPC
-// status error. Its code is Unimplemented if the server is not Pebbledash.
+// Status returns the progress of the migration at the destination. It tries each of the destination's URLs at most
+// once. Errors from the server are gRPC status errors; the code Unimplemented means that the server is not Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
 	c, st, err := firstAnswering(ctx, to)
 	if err == nil {
@@ -262,8 +263,8 @@ func Abort(ctx context.Context, to Endpoint) error {
 	return err
 }
 
-// firstAnswering connects to the first member that reports its status. It waits at most memberTimeout for each member
-// except the last.
+// firstAnswering tries the members in order, and connects to the first one that reports its status. Each attempt times
+// out after memberTimeout, but the attempt on the last member is limited only by ctx.
 func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
 	for n := range len(e.URLs) - 1 {
 		bounded, cancel := context.WithTimeout(ctx, memberTimeout)

@@ -16,7 +16,8 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
+	// minDeletions is the smallest value of gap.perRevision. The migration deletes up to gap.perRevision keys in each
+	// revision of a [gap].
 	minDeletions = 1000
 )
 
@@ -27,8 +28,9 @@ const (
 //
 //  1. It finds the keys that are in the destination but not in the snapshot.
 //  2. It generates a deletion for each of these keys, and adds the deletions to the gap's first revisions.
-//  3. Just before the gap ends, it repeats step 1 and deletes any keys that remain. Keys can remain if a delayed
-//     batch or a second migration wrote those revisions first, because the destination skips revisions that it has.
+//  3. Just before the gap ends, it repeats step 1 and deletes any keys that remain. This is needed because the
+//     destination skips revisions that it already has. It may have skipped the deletions of step 2, if a delayed
+//     batch or a second migration wrote the same revisions first.
 //  4. It compacts the destination at the source's compacted revision. That drops the generated deletions, and leaves
 //     both clusters with the same key versions.
 //
@@ -36,8 +38,8 @@ const (
 // before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the source's snapshot to its mod revision as of gap.end, the source's compacted
-	// revision. It is nil once gap.replan has run.
+	// snapshotKeys maps each key in the source's snapshot to the mod revision that the key had at the end of the gap
+	// (gap.end). It is nil once gap.replan has run.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
@@ -48,8 +50,8 @@ type gap struct {
 	end int64
 }
 
-// findGap returns the [gap] between the destination's revision and the snapshot's compacted revision. The gap may be
-// empty. findGap also plans the deletion of the keys that the destination has but the snapshot lacks.
+// findGap returns the [gap], the revisions that the destination lacks and the source has already compacted. The gap may
+// be empty. findGap also schedules deletions for the destination's keys that are missing from the source's snapshot.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -100,13 +102,13 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to finish the deletions before revision g.end. A tombstone written at exactly g.end would survive the
-	// compaction at that revision.
+	// Try to finish the deletions before revision g.end. The migration later compacts at g.end to drop their
+	// tombstones, but a tombstone at exactly g.end would remain.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the generated deletions (see [gap]) of all earlier revisions to the batch. Call it before adding the
-// changes of the given revision.
+// advance adds to the batch the deletions that are planned for revisions below the given one. They remove keys that
+// the source no longer has (see [gap]). Call advance before adding the changes of the given revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -116,8 +118,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan plans the deletions again, from a fresh list of the destination's keys. The new plan starts at the given
-// revision. Before it lists the keys, replan brings the destination up to revision-1.
+// replan lists the destination's keys again, and makes a new plan for the deletions. The plan starts at the given
+// revision. Before listing the keys, it brings the destination up to the preceding revision.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

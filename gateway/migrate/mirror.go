@@ -291,8 +291,10 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	if m.head = head.Revision; m.head < dstRevision {
 		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
-	// Prefer the snapshot of an earlier attempt, then the changes that the source has not compacted. A new snapshot is
-	// the last resort.
+	// Catch up in the first way that is possible:
+	//  1. Copy the snapshot that an earlier attempt saved.
+	//  2. Watch the source's changes, if they are not compacted.
+	//  3. Copy a new snapshot.
 	if file := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}
@@ -322,8 +324,8 @@ var errAborted = errors.New("the migration was aborted; the destination now acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished. If the source has received writes
-// since then, the error says so. "migrate finish" normally reports such writes, but it may have been killed first.
+// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any writes
+// that the source has received since then, because "migrate finish" may have been killed before it could report them.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
@@ -338,8 +340,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction asks the destination to compact at the source's compacted revision, as part of the current batch.
-// It does nothing until that revision has been added to a batch.
+// forwardCompaction adds the source's latest compaction to the current batch, so that the destination compacts too.
+// It does nothing until the changes up to the compacted revision have been batched.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
@@ -437,11 +439,11 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld advances m.head to the newest revision that the watch has queued, if more than pollInterval has
-// passed since the given time.
+// refreshHeadIfOld updates m.head, the source's last known revision, from the changes that the watch has queued. It
+// does so only if more than pollInterval has passed since the given time.
 //
-// The source is not polled while changes are being sent, so m.head can become stale. The migration would then report
-// the phase InStep even though the destination is falling behind.
+// The source is not polled while changes are being sent. With a stale m.head, the migration would report "in step"
+// even though the destination is falling behind.
 func (m *mirror) refreshHeadIfOld(since time.Time) {
 	if m.cfg.Clock.Since(since) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -487,8 +489,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// Skip a lease that the destination already has, unless refreshTTLs is set. A refresh is needed because the
-		// source may have reused the lease ID with a different TTL.
+		// If both clusters have the lease, copy it again only if refreshTTLs is set. The two TTLs can differ if the
+		// source has reused the lease ID.
 		if there[id] && !refreshTTLs {
 			continue
 		}

@@ -24,8 +24,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check records the source cluster's current revision in g.head. Unless g.force is set, it fails if a client has
-// written to the source since the first call of check.
+// check stores the source cluster's current revision in g.head. It fails if a client has written to the source since
+// the first check, unless g.force is set.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)

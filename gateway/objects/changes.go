@@ -24,7 +24,8 @@ type Change struct {
 
 const annotationsPath = "metadata.annotations"
 
-// bookkeeping is the set of fields that Changes ignores, because writes update them as a side effect.
+// bookkeeping is the set of fields that the function [Changes] ignores. These fields change as a side effect when an
+// object is updated.
 var bookkeeping = map[string]bool{
 	"metadata.managedFields": true, "metadata.resourceVersion": true, "metadata.generation": true,
 	annotationsPath + "." + corev1.LastAppliedConfigAnnotation: true,
@@ -94,7 +95,8 @@ func (c *comparison) values(path string, before, after any) {
 // every item of the list has the field, and no two items have the same value in it.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// lists compares two lists item by item. It returns false if no field identifies the items.
+// The lists method compares two lists item by item. It pairs the items by one of idFields, such as "name", and returns
+// false if none of these fields is usable.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range idFields {
 		b, order, ok := byField(before, field)
@@ -129,7 +131,8 @@ func byField(list []any, field string) (items map[string]any, order []string, ok
 	return items, order, true
 }
 
-// itemID formats the value of one of the idFields. It returns false if the value cannot identify an item.
+// itemID formats a value that identifies a list item, such as the item's name or port (see idFields). It returns false
+// if the value is nil, a map or a list.
 func itemID(value any) (string, bool) {
 	switch value := value.(type) {
 	case string:

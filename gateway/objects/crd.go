@@ -17,9 +17,9 @@ type CustomResource struct {
 // CustomResourceDefinition.
 func (c CustomResource) String() string { return c.Plural + "." + c.Group }
 
-// CustomResourceOf returns the resource that a CustomResourceDefinition defines, and reports whether name refers to
-// that resource. name may be the resource's plural, singular, short name or kind, optionally followed by
-// ".group".
+// CustomResourceOf returns the resource that a CustomResourceDefinition defines. It also reports whether the given name
+// matches that resource. The plural, the singular, a short name and the kind all match, with or without a ".group"
+// suffix.
 func CustomResourceOf(definition *unstructured.Unstructured, name string) (c CustomResource, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

@@ -20,7 +20,7 @@ import (
 type Loss struct {
 	// Reason describes the dropped part, for example "this program does not know field 45 of spec".
 	Reason string
-	// content holds the dropped data. It distinguishes two Loss values that have the same Reason.
+	// content holds the dropped data, so that two Loss values are equal only if the same data was dropped.
 	content string
 }
 
@@ -82,7 +82,9 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		if typ.Elem().Kind() != reflect.Slice { // Skip a map of lists: the message that wraps each list has no Go struct.
+		// Skip a map of lists. Protobuf wraps each list in an extra message, and there is no Go struct to check that
+		// message against.
+		if typ.Elem().Kind() != reflect.Slice {
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
 		}

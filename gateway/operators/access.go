@@ -30,8 +30,8 @@ type directAuthenticator struct{ *Config }
 // proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous is returned if Config.Kubeconfig is set and a direct request has no credentials. Such a request would
-// bypass kube-apiserver's RBAC.
+// errAnonymous refuses a request that bypasses kube-apiserver and has no credentials. It is used only if
+// Config.Kubeconfig is set, because such a request would then escape kube-apiserver's RBAC.
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: go through " +
 	"kube-apiserver, present a client certificate, or log in as a user of the store")
 
@@ -52,8 +52,8 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 // WebSocket to this server with the credentials of the browser's user.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// kube-apiserver passes on the Origin header of its clients, so skip the origin check for the requests that it
-		// proxies. These are recognized by the X-Remote-User header, which a web page cannot forge.
+		// Skip the origin check for requests that kube-apiserver proxies, because they carry the Origin header of
+		// kube-apiserver's own client. A proxied request has the X-Remote-User header, which a web page cannot forge.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -85,8 +85,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. It allows all reads by users that the store itself has
-// authenticated ([caller]). Reads by other users are passed to the fallback authorizer, or denied if fallback is nil.
+// readOnly returns an authorizer that denies all writes. It allows a read if the user was authenticated by the store
+// rather than by kube-apiserver. It passes other reads to the fallback authorizer, or denies them if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -57,8 +57,8 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load returns a StoredResource for each resource. If it is too early to count the store again, load returns the
-// results of the last count.
+// load counts the keys in the store, and returns a StoredResource for each resource. Counts are rate-limited: until the
+// time c.again, load returns the results of the last count.
 //
 // A count continues even if the request is canceled. Otherwise a count that takes longer than the clients' timeout
 // would start over forever.
@@ -118,8 +118,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// The scan visits each key's versions from newest to oldest. Remember the last visited version, reusing its buffers
-	// to save allocations.
+	// newer is a copy of the previously visited version. The scan visits each key's versions from newest to oldest, so
+	// newer is the version that replaced v if both have the same key. Its buffers are reused to save allocations.
 	var newer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, newer.Key)
@@ -207,8 +207,8 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest returns the maxShares namespaces or field managers for which metric is highest, in descending order. It
-// returns all of them if there are fewer.
+// largest sorts the shares of namespaces or field managers by the given metric, in descending order. It returns at most
+// maxShares of them.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

@@ -51,7 +51,7 @@ type Config struct {
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects. search.Searcher.Find implements it.
 	Search gateway.SearchFunc
-	// Caller authenticates a request. gateway.Server implements it.
+	// Caller is the function that authenticates a request, such as gateway.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify checks the client certificate of a direct request, which is one that bypasses kube-apiserver.
 	Verify func(*http.Request) error
@@ -60,8 +60,9 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the path of a kubeconfig file, or empty. The kube-apiserver named in that file may forward its
-	// users' requests to this API.
+	// Kubeconfig is the path of a kubeconfig file, or empty. If it is set, this API also accepts requests that
+	// kube-apiserver proxies. The API uses the file to contact kube-apiserver, in order to authenticate and authorize
+	// those requests.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock

@@ -2,8 +2,8 @@ package operators
 
 import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 
-// shares breaks down a resource's totals (keys, bytes and writes) by namespace and by field manager. The API shows only
-// the maxShares largest entries of each list.
+// shares holds a resource's keys, bytes and writes, broken down by namespace and by field manager. The API shows only
+// the largest namespaces and field managers (see maxShares).
 type shares struct{ namespaces, managers []v1alpha1.Share }
 
 func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {

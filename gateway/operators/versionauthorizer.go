@@ -50,8 +50,8 @@ func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check returns an error if q names a resource or object that the requesting user must not see. Otherwise it
-// returns a function that reports whether this user may read a given key.
+// check authorizes the query q. It returns an error if the requesting user lacks permission to read the resource or
+// object named in q. Otherwise it returns a function that reports whether the user may read a given key.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -95,8 +95,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the largest set of objects first. Authorization decisions are cached, so if the user may read that set, most
-	// objects need no further check.
+	// List the widest scope first, such as "all Pods" before "the Pods in one namespace". Authorization decisions are
+	// cached, so one permission for the widest scope saves the checks for most objects.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name

@@ -126,7 +126,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	}
 	for _, path := range paths {
 		if path == "" {
-			continue // This way of parsing the resource name gave no valid path.
+			continue // PathOf or PathOfStored rejected the resource name.
 		}
 		q := query{path: path, namespace: request.NamespaceValue(ctx), name: name[first+1 : last], limit: pageVersions}
 		q.from.Revision, q.to.Revision = rev-1, rev // Also read the previous version, to compute the changes.
@@ -355,9 +355,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since is the revision from which no versions are missing. If the history does not cover this key's
-			// resource (h.Partly), h.Since applies only to that resource. In that case, a query over all resources must
-			// not report it.
+			// h.Since tells the client from which revision the result is complete. If this key's resource has no
+			// history (h.Partly), h.Since is valid for that resource only. So clear h.Since if the query covers all
+			// resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -393,7 +393,9 @@ func (p *page) span() member.VersionsRequest {
 	case p.path == "":
 		r.Namespace, at = p.namespace, objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
-		at.name = "" // Scan all namespaces, because any of them may have an object with the requested name.
+		// The query gives no namespace, and any namespace may have an object with the requested name. Scan the whole
+		// resource.
+		at.name = ""
 	}
 	r.Key, r.End = at.keys(p.prefix)
 	return r

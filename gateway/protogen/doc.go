@@ -1,10 +1,14 @@
-// Command protogen generates the Go code of the services that etcd keeps outside its API module (gateway/lockpb
-// and gateway/electionpb) and of Pebbledash's own services (gateway/migrationpb, gateway/backuppb,
-// gateway/historypb and gateway/searchpb). It is a separate module whose go.mod pins the versions of protoc's
-// plugins, so that the product does not depend on them:
+// Command protogen generates the Go code of these gRPC services:
+//   - the services that etcd keeps outside its API module: gateway/lockpb and gateway/electionpb
+//   - Pebbledash's own services: gateway/migrationpb, gateway/backuppb, gateway/historypb and gateway/searchpb
+//
+// Run it with:
 //
 //	cd gateway/protogen && go run .
 //
-// The imports of the .proto files come from the Go packages with the same content, so neither
-// protoc nor copies of third-party files are needed.
+// protogen is a separate module, so that the product does not depend on protoc's plugins. Its go.mod pins their
+// versions.
+//
+// protogen needs neither protoc nor copies of third-party .proto files. It resolves imports of such files from the
+// descriptors that their Go packages register.
 package main

@@ -88,9 +88,9 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains all of m.missingWords, the search words
-// that were not found in the key. Words are never matched against a Secret's value. The value must come from
-// objects.Decompress.
+// matches reports whether a value satisfies the label selector and contains every search word that its key lacks
+// (m.missingWords). A Secret's value never matches a search word.
+// REQUIRES: the value comes from objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {

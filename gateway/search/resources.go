@@ -51,7 +51,7 @@ func builtinPath(name string) (string, bool) {
 	return path, err == nil && objects.IsBuiltin(path)
 }
 
-// ResourceName returns kubectl's name for the resource that is stored at path below the prefix.
+// ResourceName returns kubectl's name for a resource, given its storage path. The path is relative to the prefix.
 func ResourceName(prefix route.Prefix, path string) string {
 	name := prefix.ResourceName(strings.TrimSuffix(string(prefix), "/") + "/" + path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {
@@ -84,7 +84,8 @@ func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// resources implements Resources. The caller must hold a search slot (see withSlot).
+// The resources method resolves a kubectl resource name to storage paths, like [Searcher.Resources]. The caller must
+// hold a search slot (see withSlot).
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
 	path, isBuiltin := builtinPath(name)
 	if isBuiltin && !objects.IsExperimental(path) {
@@ -135,7 +136,8 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 		if err := c.BorrowKV(&kv, false); err != nil {
 			return err
 		}
-		// Search the raw bytes first. Definitions are large, and this avoids decoding most of them.
+		// Search the raw bytes for the name first. CustomResourceDefinitions are large, and this avoids decoding most
+		// of them.
 		plain, _ := objects.Decompress(kv.Value)
 		if folded = lowerASCII(folded, plain); !bytes.Contains(folded, needle) {
 			return nil

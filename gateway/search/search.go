@@ -36,7 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits the match counts in a response to this many resources and this many namespaces.
+	// maxShares is how many resources, and how many namespaces, a response lists with their number of matches.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20

@@ -53,7 +53,7 @@ func makeSelfSigned(hosts []string, from, until time.Time) (cert, key []byte, er
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
-		IsCA:                  true, // so that clients can use it as their CA
+		IsCA:                  true, // Clients can use this certificate as their CA.
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {

@@ -96,7 +96,7 @@ type source struct {
 	lastError string
 }
 
-// NewTLS loads the files. Run reloads them when they change.
+// NewTLS loads the files that cfg names. Call [TLS.Run] to reload them when they change.
 func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 	t := &TLS{cfg: cfg, logger: logger, clock: clk}
 	err := checkFiles(cfg.CertFile, cfg.KeyFile, cfg.DialCertFile, cfg.DialKeyFile, cfg.TrustedCAFile, cfg.CRLFile)
@@ -187,7 +187,7 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// reloadLogger logs a message when its file has changed and was reloaded.
+// reloadLogger logs a message whenever a changed certificate file has been reloaded.
 type reloadLogger struct {
 	t    *TLS
 	file string

@@ -60,7 +60,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // The expired time limit no longer applies: a later call of OnEnd has set a new one.
+		return // OnEnd has set a new time limit since the old limit expired, so ignore the expiry.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil

@@ -15,9 +15,9 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total length of concurrent uploads (requests larger than streamWindow). It is below
-	// maxIncompleteBytes to leave room for the uploads that wait for permission to send. Each of those may already have
-	// sent streamWindow bytes.
+	// maxUploadBytes limits the total size of the uploads (requests larger than streamWindow) that are received at
+	// once. Further uploads wait, but each may already have sent streamWindow bytes. To leave room for that data, the
+	// limit is below maxIncompleteBytes.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
@@ -43,9 +43,9 @@ const (
 	// maxCharge caps the number of bytes that one answer counts against a memory [budget]. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of a connection's [budget] for unread answers. A budget can exceed its normal
-	// limit, maxUnreadBytes, because some answers are queued even when it is full (see keptAnswers). At the hard limit,
-	// the server sends the error errUnread instead of a large answer.
+	// maxOverdrawn is the hard limit on the memory held by a connection's unread answers. At this limit, the server
+	// sends errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because some answers are still
+	// queued after it is reached (see keptAnswers).
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -13,10 +13,10 @@ import (
 // If the answer to a read-only call does not fit, it is dropped. The call runs again once room is reserved for the
 // answer.
 
-// A budget limits the memory held by a connection's unary answers that the client has not read yet. Each kind of answer
-// has its own budget. conn.mu guards the budgets.
+// A budget limits the memory held by a connection's unary answers that the client has not read yet. A connection has
+// one budget for each kind of answer: keptAnswers, fittingReads and wideReads. conn.mu guards the budgets.
 //
-// Invariant: on an open connection, a call waits only if the budget is full.
+// Invariant: on an open connection, budget.waiting is empty unless the budget is full.
 type budget struct {
 	// bytes is the memory charged for queued answers. It includes the room reserved for read-only calls that run again
 	// because their first answer did not fit.
@@ -26,11 +26,11 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers, each with its own budget. Clients behind a proxy share one connection, and separate
-// budgets reduce the number of calls that one slow client can delay.
+// These are the kinds of answers. A connection has a separate memory [budget] for the queued answers of each kind. This
+// reduces the number of calls that one slow client can delay when several clients share a connection through a proxy.
 const (
-	// keptAnswers selects the memory [budget] for short answers, and for the answers of calls that are unsafe to
-	// repeat. The server queues these answers even if the budget is full. While it is full, new calls must wait.
+	// keptAnswers is the index of the memory [budget] for short answers, and for the answers of calls that are unsafe
+	// to repeat. When this budget is full, the server still queues such answers, but new calls must wait.
 	keptAnswers = iota
 	// fittingReads selects the memory [budget] for read-only calls whose answers fit into the stream's send window.
 	// Only connection-level flow control can delay these answers.
@@ -41,8 +41,9 @@ const (
 	answerKinds
 )
 
-// errUnread is sent instead of a large answer when the answer's budget has reached maxOverdrawn. Its code must not
-// suggest that the call was refused, or clients would retry a write that has already taken effect.
+// errUnread replaces a large answer if the connection has too many unread answers, that is, if their [budget] has
+// reached maxOverdrawn. The error's gRPC code must not suggest that the call was refused. Clients would otherwise retry
+// a write that has already taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
@@ -51,8 +52,8 @@ var errUnread = status.Error(codes.Unknown,
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil:
-		// The call's first answer did not fit in the budget. Room for the answer was reserved before the call was run
-		// again.
+		// The call is running again, because its first answer did not fit in the budget. Room for the new answer is
+		// already reserved.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false
@@ -64,8 +65,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns how much an answer of size bytes counts against its budget. The charge does not shrink while the
-// answer is sent, because one unsent byte may pin the whole buffer.
+// chargeOf returns the number of bytes that an answer of the given size takes from the connection's memory [budget].
+// The charge does not shrink while the answer is sent, because one unsent byte may keep the whole buffer in memory.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked counts the call's answer against budget b. If the call has already reserved room in b, the new charge
@@ -88,8 +89,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked queues a call until the memory budget b is no longer full. If the connection has no memory left for
-// the call's request, postponeLocked resets the call and returns false.
+// postponeLocked queues a call until the memory budget b has room for answers again. If the waiting request would take
+// the connection above maxIncompleteBytes, postponeLocked resets the call instead and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()

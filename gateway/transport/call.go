@@ -47,7 +47,7 @@ type Call struct {
 	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
 
-	// conn.mu guards the remaining fields. Until the call is added to conn.calls, only the connection's reader
+	// conn.mu guards the fields below. Until the call is added to conn.calls, only the connection's reader goroutine
 	// uses them.
 
 	complete bool // the client has sent the whole request
@@ -57,7 +57,7 @@ type Call struct {
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
 	// uploadBytes is the length that a large request has announced in its message prefix. It counts against
-	// maxUploadBytes while the call has an upload turn (see [uploads]).
+	// maxUploadBytes while hasUploadTurn is set.
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
@@ -75,13 +75,13 @@ type Call struct {
 	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
 	// (see [budget]). The handler runs again when there is room.
 	answerDropped bool
-	// budget is the memory [budget] that the call's answer counts against, or the one in which the call waits for room.
-	// It is nil if the call neither uses a budget nor waits for one.
+	// budget is the memory [budget] that the call uses for its answer, or waits to use. It is nil if the call does
+	// neither.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call has reserved, or waits to reserve, in its memory [budget] for unread
-	// answers.
+	// charge is the number of bytes that the call has reserved in call.budget for its answer. If the call is waiting
+	// for room, charge is the number of bytes that it needs.
 	charge int32
 	// lineElem is the call's element in conn.line, the queue of calls that have data ready to send. It is nil if the
 	// call is not in that queue.
@@ -90,7 +90,7 @@ type Call struct {
 	sendWindow int64
 	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
 	lastDataEnd int64
-	// movedAt is the value of the coarse clock Server.ticks when the call last made progress in receiving or sending.
+	// movedAt is the time, in Server.ticks, at which the call last made progress in receiving or sending.
 	movedAt uint32
 	// heldBytes is the memory reserved for the request while it is incomplete, or while the call waits for the client
 	// to read earlier answers (see [budget]).
@@ -110,7 +110,7 @@ type Call struct {
 	longMessage *LongMessage
 	// onEnd is the callback passed to OnEnd. It is called at most once.
 	onEnd func(error)
-	// timeLimit is the time limit given to OnEnd, or zero. At that time, onEnd is called with ErrTimeLimit.
+	// timeLimit is the deadline at which the onEnd callback is called with ErrTimeLimit. Zero means no deadline.
 	timeLimit time.Time
 }
 
@@ -176,8 +176,10 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error. If the memory [budget] for unread answers is full, it may
-// instead drop the message and leave the call open. The handler then runs again later.
+// answer ends a unary call with a message or an error.
+//
+// If the memory [budget] for unread answers is full, answer may drop the message and leave the call open. The call's
+// handler then runs again later. This happens only to calls that changed nothing (see Config.Repeatable).
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

@@ -23,7 +23,7 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// waitStart is the value of Server.ticks from which the timeout of the graceful close's current step is measured.
+	// waitStart is when the timeout of the current closing step began to run, as a value of Server.ticks.
 	waitStart uint32
 }
 

@@ -55,7 +55,7 @@ type conn struct {
 	// freeResets is how many more RST_STREAM frames the client may send before they count toward maxIdleFrames. Each
 	// stream that the client opens allows one more.
 	freeResets int
-	// idleSince is when the current run of frames without progress (idleFrames) began, as a value of Server.ticks.
+	// idleSince is when the first frame counted in idleFrames arrived, as a value of Server.ticks.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
@@ -78,8 +78,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory, in bytes, held by incomplete messages and by the requests of calls that wait for the
-	// client to read earlier answers (see [budget]).
+	// unfinished is the number of bytes in partly received messages and in the requests of postponed calls. A call is
+	// postponed until the client has read earlier answers (see [budget]).
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget

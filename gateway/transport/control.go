@@ -123,8 +123,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// The client has sent RST_STREAM for a stream that it never opened. If it has already reset this stream or a
-		// higher one, count the frame as making no progress (see maxIdleFrames).
+		// The client has sent RST_STREAM for a stream that it never opened. Ignore the frame if its stream ID is higher
+		// than in all earlier such frames. Otherwise count it toward maxIdleFrames.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

@@ -29,7 +29,8 @@ var _ Corker = (*serverStream)(nil)
 type corks struct {
 	// count is the number of streams that have called Cork and are still corked.
 	count int
-	// holding is set while the connection delays writing messages, until the last stream's Uncork or the timer.
+	// holding is set while the connection delays its output. The delay ends when the last corked stream calls Uncork,
+	// or when corks.timer fires.
 	holding bool
 	// timer flushes the output after maxCorkDelay at the latest.
 	timer *time.Timer
@@ -46,8 +47,8 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// Skip a stream that is waiting for its client to read. It will not send soon, so corking it would only delay the
-	// other streams (see [Corker]).
+	// Do not cork a stream that is waiting for its client to read, because it will not send soon. While one stream is
+	// corked, the connection holds back the small messages of the other streams too (see [Corker]).
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}

@@ -152,7 +152,7 @@ func (s *Call) headerRoomLocked(md metadata.MD) int {
 	return room
 }
 
-// appendField appends a literal field without indexing.
+// appendField appends a header field in HPACK's encoding "literal without indexing".
 func appendField(b []byte, name, value string) []byte {
 	return appendString(appendString(append(b, 0), name), value)
 }

@@ -74,7 +74,7 @@ func (in *incoming) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// responseWriter sends the response of the handler Config.HTTP. It sends no trailers and no 1xx responses.
+// responseWriter is the http.ResponseWriter that is passed to Config.HTTP. It sends no trailers and no 1xx responses.
 type responseWriter struct {
 	call   *Call
 	header http.Header

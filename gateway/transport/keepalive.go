@@ -71,9 +71,9 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 // such a probe whenever it receives data, unless its last probe is still unanswered. It widens its windows if it
 // receives 42 KiB of data between the probe and the ack.
 //
-// If the server acked each probe at once, every small response would trigger a new probe, which would double the
-// wake-ups on both sides. So the server delays the ack until it has sent probeBytes since it acked the previous probe,
-// or until the next [conn.tick].
+// The server delays the ack until it has sent probeBytes of data, counted from its previous ack of a probe. It acks at
+// the next [conn.tick] at the latest. Without this delay, every small response would trigger a new probe, which would
+// double the wake-ups on both sides.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10

@@ -69,7 +69,7 @@ func (l *LongMessage) Send(part mem.Buffer) error {
 	return l.call.sendPart(part)
 }
 
-// sendPart continues an answer that has begun. It takes ownership of part.
+// sendPart queues the next part of a [LongMessage] for sending. It takes ownership of the buffer.
 func (s *Call) sendPart(part mem.Buffer) error {
 	c := s.conn
 	c.mu.Lock()

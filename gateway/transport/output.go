@@ -47,7 +47,7 @@ type reference struct {
 type output struct {
 	b          []byte
 	references []reference
-	// referenced is the total size of the data that output.references point to.
+	// referenced is the total size, in bytes, of the pieces in output.references.
 	referenced int
 }
 

@@ -330,8 +330,8 @@ func (c *conn) admit(s *Call) *status.Status {
 // maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed handles the end of the client's data for call s. It ends a streaming call's input, or marks a unary call as
-// ready to start.
+// completed is called when the client has sent all its data for call s. It closes the input of a streaming call, or
+// marks a unary call as ready to start.
 func (c *conn) completed(s *Call) {
 	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
@@ -413,8 +413,10 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether a call can start now, and if so marks it as running. A call that cannot start is refused,
-// or waits for the client to read earlier answers (see [budget]). A call that is already ending is left alone.
+// beginLocked marks a call as running and returns true, if the call can start now. Otherwise it returns false, and:
+//   - does nothing if the call is already ending.
+//   - sends the refusal if the call must be refused.
+//   - postpones the call if the client has too many unread answers (see [budget]).
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -51,7 +51,8 @@ func (c *conn) requestOf() *request {
 	fields := c.decoder.fields
 	for i := range c.known {
 		if r := c.known[i]; r != nil && slices.Equal(r.fields, fields) {
-			if i > 0 { // Move each hit up one place, so that frequent requests are found first.
+			// Move the entry one place toward the front of the cache, so that frequent requests are found first.
+			if i > 0 {
 				c.known[i], c.known[i-1] = c.known[i-1], r
 			}
 			return r

@@ -11,8 +11,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits the consecutive writes that the connection's reader or a handler makes itself, because these
-	// goroutines have other work. A new goroutine writes any remaining output.
+	// maxRounds limits how many socket writes in a row a handler or the connection's reader performs. These goroutines
+	// have other work, so they leave any remaining output to a new goroutine.
 	maxRounds = 4
 )
 
@@ -49,8 +49,8 @@ type sender struct {
 	ackTimer *time.Timer
 	// sentSincePing is set if a call has sent anything since the client's last ping.
 	sentSincePing bool
-	// probePending is set while the server delays its ack of a ping that a grpc-go client sent to size its flow-control
-	// windows (see windowProbe).
+	// probePending is set while the server delays the ack of a windowProbe ping. grpc-go clients send these pings to
+	// size their flow-control windows.
 	probePending bool
 	// probeAckEnd is the offset in the connection's output just past the latest ack of a windowProbe ping, which
 	// grpc-go clients send to size their flow-control windows.
@@ -88,9 +88,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that are queued to
-// send (c.line). While any calls are queued, half of maxOutput is reserved for them, so that new calls cannot starve
-// them.
+// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that wait in c.line.
+// While calls are waiting, a new call may fill the output only up to maxOutput/2. This keeps new calls from starving
+// the waiting calls.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -112,7 +112,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.scheduleSendLocked(s)
 }
 
-// scheduleSendLocked adds s to the calls that take turns to send, if s has queued data and its stream's window is open.
+// scheduleSendLocked adds a call to the connection's round-robin send queue. It does nothing if the call is already in
+// the queue, has no data to send, or has exhausted its stream's send window.
 func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
 		s.lineElem = c.line.PushBack(s)

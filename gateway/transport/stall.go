@@ -2,9 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor determines the shorter timeout that applies to stalled calls when the connection is low on
-// memory. That timeout is Config.WriteTimeout / shortTimeoutDivisor, but at least uploadStallTicks ticks of the coarse
-// clock Server.ticks.
+// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory. The timeout is then
+// Config.WriteTimeout / shortTimeoutDivisor, with a minimum of uploadStallTicks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -44,9 +43,9 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes, capped at maxCharge, or 0 if a memory [budget] already counts
-// them. Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their unread bytes
-// instead.
+// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge. It returns 0 if a memory [budget] already
+// counts these bytes. Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their
+// unread bytes instead.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -62,8 +61,8 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
-		// Data is still in flight, so the client has not stalled. The client cannot open its flow-control window until
-		// the data arrives.
+		// Some of the sent data has not reached the client yet. Do not count this time as a stall: the client cannot
+		// read data that is still on its way.
 		s.movedAt = now
 		return 0
 	}

@@ -82,8 +82,8 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
 
-// next returns the next message, which is valid until next is called again. If no complete message has arrived
-// and wait is false, it returns errNoMessage.
+// next returns one message from the stream. The message is valid until this method is called again. In non-blocking
+// mode (wait == false), it returns errNoMessage if no complete message has arrived.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		rest := in.current[in.at:]

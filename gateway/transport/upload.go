@@ -123,7 +123,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.uploadBytes = int32(length)
 	}
 	// The call needs a wider flow-control window, but only a limited number of calls may have one (see [uploads]).
-	// If this call must wait for its turn, queue it once the client has used half of the current window.
+	// Widen the window now if possible. Otherwise the call joins the queue, but not before the client has used half of
+	// the current window.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
@@ -178,9 +179,9 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. A request that is larger than a stream's
-// flow-control window needs an upload turn: permission to send the rest of its data. maxUploads and maxUploadBytes
-// limit the calls that have a turn at the same time. Further calls wait in order.
+// uploads limits the memory that a connection spends on large requests. If a request is larger than a stream's
+// flow-control window, the client must wait for its turn to send the rest. maxUploads and maxUploadBytes limit the
+// number and total size of concurrent uploads. Further calls wait in order.
 type uploads struct {
 	// active counts the calls that have permission to upload. bytes is the total announced length of their requests.
 	active, bytes int
@@ -212,8 +213,9 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked ends the upload turn of s (see [uploads]), if s has one. It then gives turns to waiting calls, in
-// order, as far as the limits allow. It does not shrink the flow-control window of s.
+// endTurnLocked ends the call's upload turn, if it has one. A turn is the permission to send a large request (see
+// [uploads]). The call's flow-control window does not shrink. endTurnLocked then gives turns to waiting calls, in
+// order, as far as the limits allow.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

@@ -124,7 +124,8 @@ func (a *Authority) Check(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// CheckLatest is like Check, but sees every change of users that was acknowledged before the call.
+// CheckLatest is like Check, but linearizable: it sees every update of users and roles that was acknowledged before
+// the call.
 func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
 	by, err := a.IdentifyLatest(ctx)
 	if err != nil {

@@ -29,7 +29,7 @@ type Caller struct {
 	State *auth.State
 
 	authority *Authority
-	// call holds the credentials, for Recheck.
+	// call is the context of the gRPC call. Recheck reads the caller's credentials from it.
 	call        context.Context //nolint:containedctx // A Caller lives as long as its call.
 	nonblocking bool
 }
@@ -70,7 +70,8 @@ func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	return by, err
 }
 
-// IdentifyLatest is like Identify, but sees every change of users that was acknowledged before the call.
+// IdentifyLatest is like Identify, but uses up-to-date users and roles. It sees every change to them that was
+// acknowledged before the call.
 func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	st, err := a.latest(ctx)
 	if err != nil {

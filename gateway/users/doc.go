@@ -10,8 +10,8 @@
 //
 //  1. Once a revocation of access is acknowledged, every member enforces it on each write or linearizable
 //     read of keys that begins later. This holds even for a member that does not know yet that
-//     authentication is on. Snapshots, backups, history and search repeat the permission check, so they
-//     never send data that is newer than the auth table of their last check ([Caller.Recheck]).
+//     authentication is on. Snapshots, backups, history and search check the permission again before they send
+//     data ([Caller.Recheck]). So they never send data that was written after the revocation.
 //  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
 //     not end watches either.
 //  3. If users and roles cannot be read, every request is refused.

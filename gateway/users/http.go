@@ -46,7 +46,7 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.
 	}
 	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
-		err = auth.ErrAuthOldRevision // An outdated token has no permissions. Return an error, or the user would just see empty lists.
+		err = auth.ErrAuthOldRevision // An outdated token has no permissions. Without this error, the user would just see empty lists.
 	}
 	return by, err
 }
@@ -84,8 +84,8 @@ func isAddress(host string) bool {
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {
-		// Check the token's revision too. After a change of users or roles, an older JSON Web Token still passes
-		// Verify, but no longer grants any permission.
+		// Reuse the cached token only if its auth revision is current. A JSON Web Token issued before a change to users
+		// or roles still passes Verify, but grants no permissions.
 		st := a.Current()
 		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil

@@ -39,8 +39,7 @@ func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, 
 	return bcrypt.GenerateFromPassword([]byte(password), a.cfg.BcryptCost)
 }
 
-// Authenticate checks a password and returns a token. If users or roles change meanwhile, it checks
-// again.
+// Authenticate checks a password and returns a token. It starts over if users or roles change during the call.
 func (a *Authority) Authenticate(ctx context.Context, name, password string) (token string, err error) {
 	for {
 		st, err := a.latest(ctx)
@@ -85,8 +84,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Slow down guessing by pausing for as long as the comparison took. The call keeps its seat in gateway/admission
-	// during the pause. So wrong guesses can use at most half of the CPU time that is available for password checks.
+	// Slow down guessing: pause for as long as the bcrypt comparison took. The call keeps its seat in gateway/admission
+	// meanwhile, so no other guess can use that seat. Wrong guesses thus use the CPU for at most half of a seat's time.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
 		// the call.

@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
-// request, because silently omitting the key would give the client an incomplete response.
+// Visible reports whether the caller may read key. If the permission was revoked during the request, Visible returns an
+// error. Returning only false would silently drop the key from the response, and leave the response incomplete.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -131,8 +131,8 @@ func (c *requestCheck) op(op *pb.RequestOp) error {
 	return nil
 }
 
-// CheckLease checks that the caller may write all keys of the leases, since revoking a lease deletes its keys. The check
-// does not cover keys that are attached later.
+// CheckLease checks that the caller has write permission for every key attached to the given leases. The permission is
+// needed because revoking a lease deletes its keys. Keys that are attached after the call are not checked.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, ids ...int64) error {
 	if Admin(by) == nil {
 		return nil
@@ -202,11 +202,10 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// This member's users and roles may be stale, and a stream cannot be retried once it has begun. So for a
-	// linearizable stream, fetch the latest users and roles, and identify the caller again.
+	// This member's users and roles may be stale, and a stream cannot be retried once it has begun. So check a
+	// linearizable stream against the latest users and roles now.
 	//
-	// Skip the fetch if this member has no users yet. RecheckStream covers the case that users are added during the
-	// stream.
+	// Skip this if the member has no users yet. If users are added during the stream, RecheckStream repeats the check.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

@@ -94,7 +94,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.hasPendingBulks.Store(true)
 	select {
 	case <-h.stop:
-		b.releaseView() // Close does not release the view if it ran before b was added to h.pendingBulks.
+		// The hub is closed. Hub.Close may have emptied h.pendingBulks before b was added, so release b's view here.
+		b.releaseView()
 	default:
 	}
 	h.publishMu.Lock()

@@ -63,8 +63,8 @@ func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	return 0
 }
 
-// handleReadError handles a failed read for w. If w's next revision has been compacted, handleReadError
-// removes w from the stream, and the stream continues. Otherwise it returns err, which ends the whole stream.
+// handleReadError decides whether a failed read ends only watcher w, or the whole stream. If w's next revision has been
+// compacted, it removes w and returns the compacted revision. Otherwise it returns err, which ends the stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -93,7 +93,7 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the current chunk is too full to take an event with the given revision.
+// fullAt reports whether the current chunk of events is full, and must end between prevRevision and revision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	// A revision is never split across chunks. So an event always fits if it has the same revision as the preceding
 	// event.
@@ -113,8 +113,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is how many watchers must be catching up before the events of a window [segment] are sorted by key.
-// Sorting saves each watcher a scan of the whole segment.
+// minLaggingForSort is the threshold for sorting the events of a window [segment] by key: at least this many watchers
+// must be catching up. Sorting saves each watcher a scan of the whole segment.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next

@@ -24,13 +24,13 @@ type Event struct {
 	// single is set if the event was read for one watcher, and no other watcher uses it.
 	single bool
 
-	// prev is the key's previous version, if known. It is cleared when wireWithPrev is set.
+	// prev is the key's previous version, if known. It is cleared once wireWithPrev holds that version in encoded form.
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
 	// event, wireWithPrev points to Event.wire.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the number of bytes that this event and its previous value count toward the memory limit for previous
-	// values (see [attachments]). attachments.mu guards it.
+	// attached is the size of this event and its previous value, as charged to the memory limit in [attachments].
+	// attachments.mu guards it.
 	attached int64
 }
 

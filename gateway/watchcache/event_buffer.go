@@ -24,7 +24,7 @@ type eventBuffer struct {
 	first  int64
 	// Invariant: the buffer has every event with a revision above start.
 	start int64
-	// end is the sequence number of the next event.
+	// end is the sequence number that the next appended event will get.
 	end atomic.Int64
 	// bytes is the memory that the retained events use.
 	bytes atomic.Int64

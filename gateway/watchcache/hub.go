@@ -28,8 +28,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. The first function that
-	// it returns iterates over the changes, as Changes does. The second releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. Call each() to iterate
+	// over the changes, and done() to release the view. The events are as described for Source.Changes.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -136,15 +136,15 @@ type Hub struct {
 	asleep atomic.Bool
 	wake   chan struct{} // has a buffer of one
 	stop   chan struct{}
-	done   chan struct{} // closed when the goroutine has ended
+	done   chan struct{} // closed when Hub.run returns
 	close  sync.Once
 
 	// reads is a semaphore of size Config.MaxStoreReads.
 	reads chan struct{}
-	// attachments accounts for the previous values attached to events.
+	// attachments limits the memory of the previous values (PrevKv) that are attached to events.
 	attachments attachments
-	// previousMu keeps several watchers from reading the same previous value from the store at once. An event uses the
-	// mutex that its revision selects.
+	// previousMu keeps several watchers from reading the same previous value from the store at once. The mutexes are
+	// striped by the event's revision.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
@@ -153,7 +153,8 @@ type Hub struct {
 	bulksMu sync.Mutex
 	// pendingBulks holds the bulk deletes that resolveBulks has not handled yet.
 	pendingBulks []*bulk
-	// hasPendingBulks is set after each addition to pendingBulks.
+	// hasPendingBulks lets resolveBulks check for pending bulk deletes without taking bulksMu. It is set after each
+	// addition to pendingBulks.
 	hasPendingBulks atomic.Bool
 
 	// publishMu serializes publishers. The locks of the window and of the resources may be taken
@@ -196,11 +197,11 @@ type Hub struct {
 	waitingCount atomic.Int32
 }
 
-// wakeUp is a pending wake-up for the watchers of a [span] that had read all of its events.
+// wakeUp is a pending wake-up for the idle watchers of one [span].
 type wakeUp struct {
 	sp          *span
 	idle        []*Watcher
-	minRevision int64 // a lower bound on the revisions of the new events
+	minRevision int64 // the watchers' unread events are at or above this revision
 }
 
 // NewHub returns a hub that is ready for [Hub.Publish]. It panics if the hub's metrics are already registered with
@@ -327,7 +328,7 @@ func (h *Hub) preload() {
 	}
 }
 
-// errEventsTooLarge reports that events exceed their memory limit.
+// errEventsTooLarge aborts a read from the store when the events read so far are too large to cache.
 var errEventsTooLarge = errors.New("watchcache: the events read from the store are too large to cache")
 
 // readChanges returns the events of the revisions [from, to] from the store, and their total size. It fails with
@@ -479,8 +480,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// h.appended may have grown while h.mu was released, because Hub.join skips all pending events if nothing is
-	// watched. No live watcher needs these events, so it is safe to raise h.fanned past them.
+	// It is safe to raise h.fanned to h.appended, even if h.appended grew while h.mu was released. That happens only
+	// when Hub.join skips events because nothing is watched, and no live watcher needs those events.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -522,8 +523,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// First flush the new events to the logs of their watched spans, because endBulkLocked may end these
-				// spans.
+				// Leave this bulk delete for the next call. It may end the watched spans in h.touched, so their new
+				// events must be flushed to their logs first.
 				break
 			}
 			h.endBulkLocked(at.seg.bulk)
@@ -563,8 +564,7 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Free old events. Each watched key range has an event log. Trim slightly more of these logs than were just
-	// appended to, so that trimming keeps up.
+	// Trim old events from the spans' logs. To keep up, trim two more logs than the number that just received events.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -606,7 +606,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Keep skipToTailLocked from marking the skipped events as fanned out (h.fanned) before the streams are woken.
+	// Set h.passing so that skipToTailLocked does not advance h.fanned. The streams must be woken first.
 	h.passing = true
 	h.skipToTailLocked()
 }

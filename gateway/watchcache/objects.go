@@ -113,7 +113,8 @@ func (o *objects) growLocked(delta int64) {
 // isLoaded reports whether the keys are cached.
 func (o *objects) isLoaded() bool { return o.hasTree.Load() }
 
-// count returns the number of cached keys, their size, and the number of events not applied yet.
+// count returns the number of cached keys and their size. lag is the number of buffered events that have not been
+// applied to the cached keys yet.
 func (o *objects) count() (keys, size, lag int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -279,7 +280,7 @@ type cursor struct {
 
 var _ mvcc.Cursor = (*cursor)(nil)
 
-// step advances the tree's iterator, and updates c.head.
+// step moves c.head to the next cached object in the cursor's key range, or sets it to nil at the end.
 func (c *cursor) step() {
 	ok := false
 	if c.begun {

@@ -30,7 +30,8 @@ func (s *Stream) RequestProgress() {
 // allBegun reports whether the stream has watchers and all of them start at or below revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
-		s.latestStart = 0 // Recompute latestStart, because the watcher that set it may have been removed.
+		// Recompute the highest start revision, because the watcher that had it may have been removed.
+		s.latestStart = 0
 		for _, w := range s.watchers {
 			s.latestStart = max(s.latestStart, w.start)
 		}
@@ -103,8 +104,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// Drop this request, and try the next one, if any. As in RequestProgress, a request is dropped if the stream
-		// has no watchers, or if a watcher starts above the revision to report.
+		// The stream has no watchers, or a watcher starts at a future revision. Drop this progress request, as
+		// RequestProgress does, and try the next one, if any.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -31,7 +31,8 @@ const (
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.
 	loadAfter = 2
-	// retryAfter is how many list requests must miss the cache before a failed load is retried.
+	// retryAfter delays the next attempt after a resource's objects have failed to load. This many list requests must
+	// miss the cache first.
 	retryAfter = 100
 	// objectsShare limits how much of the cache one resource's objects may take. They are loaded only if they fit into
 	// Config.MaxBytes/objectsShare bytes. Once loaded, they may grow to twice that size.
@@ -133,9 +134,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Use one version of the map for both the lookup and the maxResources check, here and under the lock below.
-	// Otherwise another goroutine could add this resource after the lookup, and so reach maxResources. getOrCreate
-	// would then return nil although the resource exists, and the resource's buffer would silently miss an event.
+	// Use the same copy of the map for the lookup and the maxResources check, both here and under the lock below.
+	// Between two reads of the map, another goroutine could add this resource and fill the map. getOrCreate would then
+	// return nil for an existing resource, and that resource's buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -243,8 +244,8 @@ func (rs *resources) shrinkBuffers() {
 		}
 		// Halve every buffer that is larger than limit / (2 * number of resources).
 		//
-		// The smaller buffers add up to at most half of the limit, so the larger ones hold more than half. One
-		// iteration therefore frees about a quarter of the limit or more, and is rarely needed.
+		// The smaller buffers add up to at most half of the limit, so the larger ones hold more than half. Halving them
+		// frees about a quarter of the limit or more, so the buffers rarely need to shrink.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {

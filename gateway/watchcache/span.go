@@ -89,8 +89,8 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span, empties its log, and returns its idle watchers. The hub's goroutine calls finish with Hub.mu
-// held.
+// finish marks the span as ended, so that its watchers must catch up by themselves. It empties the span's event log,
+// and returns the idle watchers. The hub's goroutine calls finish with Hub.mu held.
 //
 // REQUIRES: all of the span's events up to the given revision have been added to the log.
 func (sp *span) finish(revision int64) (idle []*Watcher) {

@@ -25,7 +25,7 @@ type node struct {
 	left, right *node
 }
 
-// toInfinity reports whether end is etcd's range end for "all keys from key on".
+// toInfinity reports whether end is "\x00", which in etcd means that a range has no upper bound.
 func toInfinity(end []byte) bool { return len(end) == 1 && end[0] == 0 }
 
 func (x *index) empty() bool { return len(x.exact) == 0 && x.tree == nil }
@@ -69,7 +69,7 @@ func (x *index) remove(sp *span) {
 	x.tree = remove(x.tree, sp)
 }
 
-// stab appends the spans that contain key to the given slice.
+// stab finds the spans that contain key, and appends them to the given slice.
 func (x *index) stab(key []byte, found []*span) []*span {
 	if sp := x.exact[string(key)]; sp != nil {
 		found = append(found, sp)

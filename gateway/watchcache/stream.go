@@ -51,14 +51,14 @@ type Watcher struct {
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
 	awaitedBulk *bulk
-	// large is the next revision to deliver, if its events do not fit in memory. Otherwise it is 0.
+	// large is normally 0. If the events of the watcher's next revision do not fit in memory, it holds that revision.
 	large int64
 
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards this field and the next two.
 	cursor int64
-	// round is a copy of span.round from when the watcher last became idle. span.round increases each time the span's
-	// list of idle watchers is emptied.
+	// round is the value of span.round when the watcher last became idle. If the two values differ, the watcher is no
+	// longer in span.idle.
 	round uint64
 	// place is the watcher's index in span.idle. It is valid only until that slice is emptied, that is, while
 	// Watcher.round equals span.round.
@@ -140,13 +140,13 @@ type Stream struct {
 	// minProgress is the lowest revision that can answer the oldest pending progress request. It is 0 if no request is
 	// pending.
 	minProgress int64
-	// lastRequested is the revision that the stream must reach before it answers the client's newest progress request.
-	// It may be above minProgress, the corresponding revision for the oldest pending request.
+	// lastRequested is the lowest revision that can answer the client's newest progress request. If older requests are
+	// still pending, it may be above minProgress.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
-	// barrier, if not 0, is a revision at which each watcher waits for the others. When all have reached it, progress
-	// can be reported. See progress.go.
+	// barrier, if not 0, is the revision at which the stream pauses its watchers. When all watchers have reached that
+	// revision, the stream can report progress. See progress.go.
 	barrier int64
 	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
@@ -158,7 +158,7 @@ type Stream struct {
 	// pendingEvents is the number of events in the last Delivery. They count as pending in the hub's metrics until
 	// finishDelivery counts them as sent.
 	pendingEvents int64
-	// hits is a reusable buffer for the events found in a watcher's key range. recent is a reusable buffer for a
+	// These slices are scratch space. s.hits holds the events found in a watcher's key range, and s.recent holds a
 	// resource's cached events.
 	hits   []keyedEvent
 	recent []*Event
@@ -184,8 +184,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether [Stream.Next] has another watcher to serve in its current cycle over the watchers. It returns
-// false if that watcher is still catching up on past events.
+// InCycle reports whether [Stream.Next] will serve a live watcher next in its current cycle. It returns false if the
+// cycle is over, or if the next watcher is still catching up on past events.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
@@ -212,7 +212,8 @@ func (s *Stream) unlockAndWake() {
 // Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: increment h.watchers before loading the current revision; see Publish.
+	// NB: increment h.watchers before loading the current revision. Otherwise a concurrent Publish could see no
+	// watchers, and fail to wake the hub for events that this watcher needs.
 	size := int64(len(watch.Key) + len(watch.End))
 	if n, total := h.watchers.Add(1), h.keyBytes.Add(size); n > h.cfg.MaxWatchers || total > h.cfg.MaxWatchKeyBytes {
 		h.watchers.Add(-1)
@@ -414,9 +415,9 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Leave two kinds of watchers for the next cycle through the watchers (see [Stream]). Some have reached
-		// revision s.barrier, and wait for the others so that progress can be reported. Some wait for the events of a
-		// bulk delete.
+		// Postpone these watchers to the next cycle (see [Stream]):
+		//   - watchers that have reached s.barrier, where they pause until the stream can report progress
+		//   - watchers that wait for the events of a bulk delete
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -431,7 +432,8 @@ func (s *Stream) beginCycle() bool {
 	return len(s.work) > 0
 }
 
-// read adds w's next events from the log of its span to s.events. It returns the revision of the last event added.
+// read takes w's next events from the span's log, and appends them to s.events. It returns the revision of the last
+// event appended.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
 	// Load Hub.fanned before reading sp.log, so that the log already has the span's events up to that revision. See

@@ -37,8 +37,8 @@ type segment struct {
 	// bulk is the segment's bulk delete, or nil. It must not be read until segment.n is positive. A segment with a bulk
 	// delete has only one batch, which holds any other events of the delete's revision.
 	bulk *bulk
-	// bytes is the segment's size, and events is its number of events. window.publish updates both fields. If the
-	// segment holds a bulk delete, window.grow updates them too.
+	// These fields count the segment's bytes and events. window.publish updates both. If the segment holds a bulk
+	// delete, window.grow updates them too.
 	bytes, events int64
 }
 
@@ -119,7 +119,7 @@ type window struct {
 	recent *recentLimit
 	// fanned points to [Hub.fanned]. The Hub has already read all events up to that revision from this window.
 	fanned *atomic.Int64
-	// bytes is the size of the window's contents, and events is the number of its events.
+	// These fields count the bytes and the events in the window.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
 	published atomic.Int64
@@ -195,13 +195,13 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: compare oldestEnd with <, not <=. If it equals w.fanned, the hub has read the whole oldest segment, but the
-	// hub's read position (Hub.pos) may still point into that segment.
+	// NB: use <, not <=. If oldestEnd equals w.fanned, the hub has read the whole oldest segment. But the hub's read
+	// position (Hub.pos) may still point into that segment, so the soft limit must not drop it yet.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend appends an empty [segment] after seg, for the events above revision base, and returns it. It drops the oldest
-// segments while the window is full.
+// extend appends an empty [segment] after seg, and returns the new segment. That segment will hold the events above
+// revision base. extend also drops the oldest segments while the window is full.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -294,7 +294,7 @@ func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
 	return true
 }
 
-// find returns the position of the first [batch] of events that may include revision from. ok is false if that
+// find returns the position of the first [batch] of events at or after the given revision. ok is false if that
 // revision is older than the window of recent events.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()

@@ -25,7 +25,8 @@ type release struct {
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
-	// time is the time of the commit. It is the modification time of all files inside archives, packages and images.
+	// time is the time of the Git commit. It is the modification time of all files inside archives, packages and
+	// images.
 	time  time.Time
 	archs []string
 }
@@ -153,8 +154,8 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// Show the output only on failure, because even a successful build prints linker warnings about host and user
-	// lookups in a static C library. They are harmless: the program resolves hosts in Go (see
+	// Show the output only on failure. Even a successful build prints linker warnings, because the C library's host and
+	// user lookups are linked statically. The warnings are harmless: the program resolves hosts in Go (see
 	// cmd/pebbledash/static.go), and never looks up users.
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a connection whose protocol is not known yet is safe from eviction, provided that it has sent
-// data.
+// gracePeriod is how long a pending connection is safe from eviction. It protects only connections that have sent
+// data. A connection is pending until its protocol is known.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
@@ -140,7 +140,7 @@ func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 			oldest = s
 		}
 	}
-	// All connections considered above have sent data. Evict the oldest, unless it is younger than gracePeriod.
+	// Every candidate for eviction has sent data. Evict the oldest, unless it is younger than gracePeriod.
 	if oldest != nil && now.Sub(oldest.since) < gracePeriod {
 		return nil
 	}

@@ -21,7 +21,7 @@ const (
 // defaultAllocator holds the blocks of ports that this process has reserved.
 var defaultAllocator allocator
 
-// allocator reserves blocks and hands out their ports.
+// allocator reserves blocks of consecutive ports, and hands out the ports one at a time.
 type allocator struct {
 	mu sync.Mutex // guards the fields below
 	// blocks holds one listener for each reserved block of ports. A listener reserves its block by staying open.

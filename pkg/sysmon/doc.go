@@ -5,10 +5,13 @@
 // polls until that write is synced to disk. In a server that serves kube-apiserver, this polling takes a sixth of the
 // server's CPU time.
 //
-// If the monitor never sleeps, it backs off to one poll every 10 ms, as it does in any busy program. [KeepAwake]
-// keeps the monitor awake by holding one P in a system call. The held P does not delay the garbage collector,
-// but it cannot run other goroutines. So when the load grows, KeepAwake releases the P within a quarter of a second.
-// If a future runtime behaves differently, only the saving is lost. BenchmarkSyscall shows the saving.
+// A monitor that stays awake uses less CPU, because it slows down to one poll every 10 ms, as in any busy program.
+// [KeepAwake] keeps the monitor awake by holding one P in a system call. The held P does not delay the garbage
+// collector, but it cannot run other goroutines. So when the load grows, KeepAwake releases the P within a quarter of a
+// second.
+//
+// BenchmarkSyscall measures the CPU time saved. A change in the Go runtime could end this saving, but would not affect
+// correctness.
 //
 // cmd/pebbledash/app runs KeepAwake. Package nonblock avoids waking the monitor for reads and writes of sockets.
 package sysmon

@@ -15,8 +15,8 @@ const (
 	// and maxRate. Below minRate, holding a P costs more than it saves. Above maxRate, the process is rarely idle
 	// anyway.
 	minRate, maxRate = 50, 5000
-	// KeepAwake holds a P only while the process uses at most maxProcessors CPU cores. A busier process may need all
-	// its Ps.
+	// KeepAwake holds a P (a processor of Go's scheduler) only while the process uses at most maxProcessors CPU cores.
+	// A busier process may need all its Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -26,8 +26,9 @@ const (
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from sleeping (see the package comment). To do
-// so, it holds one P (logical processor) in a system call while the server's load is moderate.
+// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from sleeping. The monitor polls rapidly after
+// each wake-up, but slows down if it stays awake (see the package comment). While the server's load is moderate,
+// KeepAwake holds one P (logical processor) in a system call, which keeps the monitor awake.
 //
 // KeepAwake runs until ctx ends. writeCount must return the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {

@@ -25,7 +25,7 @@ func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
 	var out []byte
-	copied := 0 // out is the escaped form of s[:copied]
+	copied := 0 // length of the prefix of s that has been escaped into out
 	for i, r := range s {
 		invalid := r == utf8.RuneError && !strings.HasPrefix(s[i:], string(utf8.RuneError))
 		if !invalid && (!unicode.IsControl(r) || r == '\n' || r == '\t') ||

@@ -32,18 +32,19 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed mark the start and the end of the wait of a write that changed nothing. Such a write has
-	// no raft entry to commit. Instead it waits until raft has confirmed that the sequencer is still in charge, and
-	// until every change that the write saw is applied.
+	// Confirming and Confirmed apply only to a write that changed nothing, and so has no raft entry to commit. Between
+	// these two steps, the write waits for two things. Raft must confirm that the sequencer is still in charge, and
+	// every change that the write saw must be applied.
 	Confirming
 	Confirmed
 
 	// ReadPointRequested is when a read asks the sequencer which revision to read at.
 	ReadPointRequested
-	// ReadPointReceived is when the sequencer's answer, the read point, arrives.
+	// ReadPointReceived is when the sequencer has told a read which revision to read at. This revision is the read
+	// point.
 	ReadPointReceived
-	// Ready is when this member has applied the revision that a request waits for. A read waits for its read point (see
-	// ReadPointReceived). A forwarded write waits for the revision in the sequencer's answer.
+	// Ready marks the end of a request's wait for this member to apply a revision. A read waits for the revision that
+	// the sequencer told it to read at. A forwarded write waits for the revision in the sequencer's answer.
 	Ready
 	Reading
 	Read

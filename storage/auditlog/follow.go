@@ -23,8 +23,10 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent an audit log cursor of the wrong length")
 
-// Outbox returns the requests that come after cursor in this member's outbox, prefixed with the cursor for the next
-// call. Other members call it through [Config.Fetch] to copy the requests. The outbox holds only the requests that
+// Outbox returns the next requests from this member's outbox, starting after the given cursor. The result begins with a
+// new cursor, to be passed to the next call.
+//
+// Other members call Outbox through [Config.Fetch] to copy the requests. The outbox holds only the requests that
 // kube-apiserver reported to this member, not those copied from other members.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
@@ -73,7 +75,7 @@ func (l *Log) runFollower(ctx context.Context) {
 	}
 }
 
-// follow copies the new requests from another member's [Log.Outbox] into this log.
+// follow copies new audit events from another member's [Log.Outbox] into this log.
 func (l *Log) follow(ctx context.Context, member uint64) error {
 	key := numberKey(tableCursors, member)
 	var cursor []byte
@@ -121,8 +123,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests that another member's [Log.Outbox] returned. It skips a request that ended before
-// this member's history of the key begins (see Config.Horizon).
+// decodeAnswer decodes the requests in an answer from another member's [Log.Outbox]. It skips a request that is older
+// than the history that this member retains for the request's key (see Config.Horizon).
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -25,7 +25,7 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
 	// Horizon returns the time at which a key's retained history begins. The log drops older requests for that key. If
-	// the key has no history, Horizon returns a time in the future.
+	// history is turned off for the key, Horizon returns a time in the future, so the log drops all its requests.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long other members can copy an audit event that this member has received (see [Log.Outbox]).
 	CatchUp time.Duration
@@ -51,8 +51,8 @@ const (
 	minFreeBytes = 512 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
-	// maxDecoded is the maximum number of requests that one call of Find decodes. It is larger than maxFound,
-	// because Find also decodes requests that turn out to have begun after the requested interval.
+	// maxDecoded limits the number of requests that one call of Find decodes. It is larger than maxFound, because Find
+	// discards the decoded requests that began too late to match.
 	maxDecoded = 16 * maxFound
 )
 
@@ -151,7 +151,7 @@ func (l *Log) Close() error {
 	defer l.closeMu.Unlock()
 	l.closed = true
 	if l.fuse.Err() != nil {
-		return nil // A failed database may never return from Close.
+		return nil // Do not close a failed database, because its Close could hang forever.
 	}
 	return l.fuse.Do(l.db.Close)
 }
@@ -243,8 +243,9 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes the requests' rows and the given key and value in one synced batch. The key and value are either an
-// outbox entry, or this member's position in another member's outbox (see [Log.Outbox]).
+// commit writes the rows of audited requests, and one extra key-value pair, in one synced batch. For requests that this
+// member received directly, the pair is an entry of its outbox (see [Log.Outbox]). For requests copied from another
+// member, the pair records how far that member's outbox has been read.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {

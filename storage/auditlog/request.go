@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb classifies a write request to kube-apiserver by the effect that it may have had on its object. Remove and
-// Finalize are not verbs of Kubernetes.
+// Verb classifies a write request to kube-apiserver by the effect that it may have had on its object. The values
+// [Remove] and [Finalize] are specific to this package: Kubernetes has no such verbs.
 type Verb string
 
 // The values of Verb. They are part of the file format.

@@ -64,10 +64,11 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor, which is a Unix time in minutes. It also deletes the
-// requests that are older than the history of their keys (see Config.Horizon).
+// deleteBefore deletes the requests that ended before the given time. It also deletes each request that ended before
+// its key's retained history begins (see Config.Horizon).
 //
-// It returns a lower bound on the end times of the remaining requests, also as a Unix time in minutes.
+// It returns a lower bound on the end times of the remaining requests. The argument and the result are Unix times in
+// minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -101,9 +102,9 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are normally timestamps, but the last one lies in the future. So the clock was once far
-		// ahead, and each number since then has been the previous one plus 1. Such numbers do not show an entry's age,
-		// so keep a fixed number of entries instead.
+		// The newest sequence number is a timestamp in the future, so the clock must once have been far ahead. Since
+		// then, each entry has received the previous number plus 1 instead of a timestamp. These numbers do not show an
+		// entry's age, so keep a fixed number of entries.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -47,7 +47,8 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it ignores who.Revision.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it does not check whether the caller's
+// auth revision is out of date.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil

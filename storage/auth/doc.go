@@ -10,9 +10,9 @@
 //
 // # Invariants
 //
-//  1. Every change of users, roles, permissions and passwords raises the revision by one. As in
-//     etcd, disabling authentication also raises the revision, but enabling it does not.
-//  2. If an Identity has an older revision than the State, its user may have changed. For such an
+//  1. Every change of users, roles, permissions and passwords raises the auth revision by one. As in
+//     etcd, disabling authentication also raises the auth revision, but enabling it does not.
+//  2. If an Identity has an older auth revision than the State, its user may have changed. For such an
 //     Identity, permission checks on keys fail with ErrAuthOldRevision.
 //  3. A simple token is valid only while its user exists, the password is unchanged, and authentication
 //     stays enabled.
@@ -34,5 +34,5 @@
 //	a check that fails                   ErrAuthOldRevision, ErrPermissionDenied
 //	CheckAdmin for a deleted user        ErrUserNotFound
 //
-// A State and all Tokens may be used concurrently.
+// State and all implementations of Tokens are safe for concurrent use.
 package auth

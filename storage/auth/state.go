@@ -117,7 +117,7 @@ func Load(version int64, rows map[string][]byte) (*State, error) {
 	return st, nil
 }
 
-// Version returns the table version.
+// Version returns the version of the auth table (see [Table]) from which st was loaded.
 func (st *State) Version() int64 { return st.version }
 
 // Enabled reports whether authentication is on.

@@ -49,19 +49,24 @@ func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFail
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
 // simpleTokens issues and verifies signed tokens. Each member signs with its own key, and announces that key to the
-// other members. So a login needs no write to the store, and every member can verify any token. Keys are rotated, and
-// exist only in memory. The signature also covers the auth table's secret, so disabling authentication invalidates all
-// tokens.
+// other members. So a login needs no write to the store, and every member can verify any token. The signing keys are
+// rotated, and exist only in memory.
 //
-// As in etcd, a token expires one TTL after its last use, but each member knows only of the uses that it has served.
-// When a member first sees a token, it counts the TTL from the time of issue (on the issuer's clock, because clocks
-// differ). So a member may refuse a token that is still in use at another member. The client then logs in again. As in
-// etcd, a restarted member also refuses the tokens that it issued before the restart.
+// The signature also covers a random secret from the auth table. Disabling authentication deletes the secret, and so
+// invalidates all tokens.
 //
-// Tokens signed with a member's own key have the format versionOwn. Older releases support only the weaker format
-// versionShared, whose signing key is the auth table's secret. That secret is in every backup. All members issue
-// versionShared tokens as long as the cluster may contain an older release. After the switch, a member accepts such
-// tokens for at most one more TTL (see lastSharedAt).
+// As in etcd, a token expires one TTL after its last use. But each member knows only of the uses that it has served, so
+// it may refuse a token that is still in use at another member. The client then logs in again. When a member first sees
+// a token, it counts the TTL from the time of issue. It uses the issuer's clock for this, because clocks differ. As in
+// etcd, a restarted member refuses the tokens that it issued before the restart.
+//
+// There are two token formats:
+//   - versionOwn is signed with the member's own key.
+//   - versionShared is signed with the auth table's secret. It is weaker, because that secret is in every backup.
+//
+// Older releases support only versionShared, so all members issue that format while the cluster may contain an older
+// release. After the cluster switches to versionOwn, members accept versionShared tokens for at most one more TTL (see
+// lastSharedAt).
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -77,7 +82,7 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is the value that the auth table's secret had when the token was verified. The token is rejected if the
+	// secret is a copy of the auth table's secret, made when the token was verified. The token is rejected if the
 	// table's secret has changed since.
 	secret string
 	user   string
@@ -159,8 +164,8 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the HMAC of the token bytes b under key. For a versionOwn token, the HMAC also covers the auth table's
-// secret.
+// sign returns the HMAC of the encoded token b under key. If the token's format version is [versionOwn], the auth
+// table's secret is appended to the signed bytes.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
@@ -174,7 +179,8 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		return true // Another member may start to issue versionOwn tokens before this member does.
+		// Always accept the newer format, because another member may start to issue it before this one does.
+		return true
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}

@@ -128,9 +128,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all restorable ranges (spans) that s overlaps. If s is a [Segment], it can overlap several. A backup
-		// that was taken within the segment's revisions sorts before the segment, and may have started a span of its
-		// own.
+		// Merge all restorable ranges (spans) that s overlaps. A [Segment] can overlap several spans, because a backup
+		// taken during the segment sorts before the segment, and may have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -157,7 +156,7 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
-	// To is the end of the last [Segment] (a file of changes) that the missing revisions make impossible to restore.
+	// To is the end of the last [Segment] that cannot be restored because of this hole.
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment
@@ -174,8 +173,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Look only at the segments (files of changes) that end before the next backup's revision. Revisions missing
-		// before a later segment are not a hole, because Prune may have removed them on purpose.
+		// Ignore the segments that end at or after the next backup's revision. Prune removes the segments that precede
+		// a backup, so a gap just before that backup may be intentional.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. A member writes it, and
-// the repository stores it compressed, as an increment or a segment. It is a sequence of records:
+// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. A member writes it. The
+// repository stores it compressed, as a segment or as part of an incremental backup. It is a sequence of records:
 //
 //	kind (1 byte) | length (uvarint) | payload
 //
@@ -23,14 +23,16 @@ import (
 //	'n'   a table of records: name, version
 //	'r'   a row of that table: key, value
 //	't'   a moment: revision, milliseconds since 1970
-//	'k'   a version at or below After that still exists (ChangesHead.Gap): main revision as a delta, sub revision
+//	'k'   a kept version: main revision as a delta, sub revision
 //	'v'   a version: main revision as a delta, sub revision, create revision, version,
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// A delta is the difference from the main revision of the previous 'k' or 'v' record. Records appear in the order in
-// which their kinds are listed above. This layout is part of the file format and of the protocol, and should not be
-// changed.
+// A kept version was written at or before revision After and still exists (see ChangesHead.Gap). A delta is the
+// difference from the main revision of the previous 'k' or 'v' record.
+//
+// Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
+// protocol, and should not be changed.
 const (
 	kindHead    = 'h'
 	kindLease   = 'l'
@@ -47,7 +49,7 @@ type ChangesHead struct {
 	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is a time, on the member's clock, at which the member was at revision To.
+	// Time is when the member was at the set's last revision (the field To), according to the member's clock.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`

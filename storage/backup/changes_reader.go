@@ -29,7 +29,7 @@ type ChangesReader struct {
 	payload bytes.Buffer
 	// sum is the checksum of the records before the current one.
 	sum uint32
-	// nextSum is the checksum of the change set's records, up to and including the current one.
+	// nextSum is the checksum of all records read so far. It becomes ChangesReader.sum when the next record is read.
 	nextSum uint32
 	main    int64
 	err     error

@@ -63,21 +63,21 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the generation under which the backup looks up or stores f. In a bucket, the generation is part
-// of the file's name, and lets Prune recognize recent files (see File.Generation).
+// generationOf returns the [File.Generation] of f, a suffix of the file's name in a bucket. Prune uses this suffix to
+// recognize recent files.
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// Only file names in a bucket need a generation suffix. Older releases could not read a directory with such
-		// names.
+		// The repository is a directory, so its file names need no generation suffix. A suffix would also keep older
+		// releases from reading the repository.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// A new file's generation, which is part of its name in the bucket, is the ID of the newest backup.
-	// [Repository.Prune] keeps files with this generation, even if no manifest lists them yet.
+	// Use the ID of the newest backup as the generation of a new file. [Repository.Prune] keeps files that have this
+	// generation in their names, even if no manifest lists them yet.
 	return c.Previous.ID
 }
 
@@ -246,8 +246,9 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkUnlocked(ctx, m)
 }
 
-// checkUnlocked is called if the lock expired while the manifest m was being written. A Prune may then have started
-// without seeing m. checkUnlocked returns an error if such a Prune has removed a file of m, or could still remove one.
+// checkUnlocked returns an error if a Prune has removed one of the backup's files, or could still remove one. It is
+// called if the backup's lock expired while the manifest m was being written. A Prune may then have started without
+// seeing m.
 func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -255,8 +256,8 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another process has added a backup after c.Previous. A running Prune may consider that backup the newest.
-	// It could then remove c.Previous and its files, some of which m also uses.
+	// The new backup m shares files with the backup c.Previous. Fail if another process has added a backup after
+	// c.Previous. A running Prune could keep only that newer backup, and remove c.Previous along with the shared files.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

@@ -52,8 +52,8 @@ type Manifest struct {
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line is the name of the backup's [Line]. A new line begins when a cluster is restored or replaced. Older releases
-	// omit the fields Line, Mark and MemberTime.
+	// Line names the unbroken sequence of revisions that the backup belongs to. A new sequence begins when a cluster is
+	// restored or replaced; see [Line]. Older releases omit the fields Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
 	// Mark identifies the backup's revision unambiguously, even if the cluster has reused revision numbers; see [Mark].
 	Mark Mark `json:"mark,omitzero"`
@@ -127,9 +127,11 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration if there was
-	// none. It is part of the file's name in a bucket, so that [Repository.Prune] can recognize and keep recent files.
-	// In a directory, Generation is "".
+	// Generation is the ID of the backup that was newest when this file was written, or firstGeneration if there was
+	// none. It is "" if the repository is a directory.
+	//
+	// In a bucket, Generation is part of the file's name. [Repository.Prune] keeps the files of the newest generation,
+	// because a backup in progress may use them.
 	Generation string `json:"generation,omitempty"`
 }
 
@@ -241,7 +243,7 @@ func (f File) check() error {
 	return nil
 }
 
-// A manifest is JSON, followed by a line with its checksum:
+// sumPrefix begins the last line of a manifest file. That line holds the checksum of the JSON before it:
 //
 //	{...}
 //	sha256:0123...

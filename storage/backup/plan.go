@@ -20,7 +20,7 @@ type Plan struct {
 	Point
 	Line   string
 	Backup *Manifest
-	// Segments are applied after the backup, and may overlap.
+	// Segments are the files of changes to apply after the backup. Several segments may contain the same revisions.
 	Segments []Segment
 	// Partial is true if the last of Plan.Segments is applied only in part, up to Revision.
 	Partial bool
@@ -98,8 +98,9 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that has the newest data. Normally this is the line with the newest backup.
-// But if that backup holds outdated data, another line of the same cluster may end later, and is chosen instead.
+// newestEnd finds the [Line] (an unbroken sequence of revisions) with the newest data, and returns its end. This is
+// normally the line of the most recent backup. But that backup may have come from a lagging member, so another line of
+// the same cluster can have newer data.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -113,10 +114,10 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // sequence of revisions.
 type lineEnd struct {
 	Point
-	// plan restores the newest point of the [Line] that can be restored.
+	// plan restores the newest revision that is restorable from the backups and changes in the [Line].
 	plan *Plan
-	// hole is the range of missing revisions between the end of lineEnd.plan and lineEnd.Point. It is nil if no
-	// revisions are missing.
+	// hole is the range of missing revisions that keeps lineEnd.plan from reaching the newest revision. It is nil if
+	// the plan reaches that revision.
 	hole *Hole
 }
 
@@ -130,15 +131,15 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e and other belong to the same cluster, and e has the older data.
+// isBehind reports whether e has older data than other. It returns false if they belong to different clusters.
 //
-// REQUIRES: the newest backup of e's [Line] is more recent than the newest backup of the other Line.
+// REQUIRES: e's [Line] has the more recent backup of the two lines. A recent backup can still hold old data.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// Restoring a cluster lowers its revision, so a lower revision alone does not show that e is older than other. Its
-	// time must be earlier too.
+	// A lower revision alone does not prove that data is older, because restoring a cluster lowers its revision. So
+	// require an earlier time too.
 	//
-	// The exception is a backup marked Unconfirmed (for example, taken without a quorum) with no later changes stored.
-	// Such a backup can be recent and still hold stale data, so only its revision counts.
+	// The exception is an Unconfirmed backup, such as one taken without a quorum. It can be recent and still hold stale
+	// data. If no changes are stored after such a backup, compare only the revisions.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -175,8 +176,8 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 // lineAt returns a plan that restores the state at the given time or revision. The plan uses only files of l, which is
 // one unbroken sequence of revisions. lineAt returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Find the two consecutive steps (backups or segments) that enclose the requested point. After a clock jump,
-	// several pairs may enclose at.Time. In that case, choose the pair with the shortest interval.
+	// Find the two consecutive steps (backups or segments) that enclose the requested time or revision. After a clock
+	// jump, several pairs may enclose the same time. In that case, choose the pair with the shortest interval.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -219,17 +220,17 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long time between two steps (backups or segments) does not prove that the clock jumped. The time of some other
-	// step must also be out of order, in one of two ways:
-	//   - An earlier step has a time in the interval (t, to).
-	//   - A later step has a time in the interval (from, t).
+	// A long interval between two steps (backups or segments) does not prove that the clock jumped. Some other step
+	// must also have a time that is out of order and falls inside this interval. That is either:
+	//   - an earlier step with a time after t, or
+	//   - a later step with a time before t.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
 
 // revisionAt returns the revision that was current at time t.
 //
-// REQUIRES: t lies between the times of span.steps[i] and the next backup or segment.
+// REQUIRES: t lies between span.steps[i].Time and span.steps[i+1].Time.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
 	from := span.steps[i]
 	s := span.segmentAfter(i)
@@ -248,7 +249,8 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first [Segment] that contains revision span.steps[i].Revision+1, or nil.
+// segmentAfter returns the first [Segment] that continues from span.steps[i], or nil if there is none. Such a segment
+// contains the first revision after that step.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -270,9 +272,9 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that begins after the revision that the plan has reached, because it cannot be applied yet.
-		// Another writer to the repository has stored an overlapping segment that begins early enough and has the same
-		// changes.
+		// Add a segment only if it continues from p.Revision without a gap. A segment that begins too late can be
+		// skipped, because its changes are also in an overlapping segment that begins earlier. Segments overlap if the
+		// repository has several writers.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

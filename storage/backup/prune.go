@@ -22,12 +22,13 @@ type Pruned struct {
 // interrupted, the next Prune completes the work.
 //
 // If the process freezes, its lock on a bucket may expire. Prune may then resume while other processes are adding
-// backups. This is safe for two reasons, neither of which relies on a clock:
+// backups. Prune cannot damage these new backups, whatever the clocks show:
 //
 //  1. Prune lists the repository before it takes the lock, and gives up if a backup was added in between. So any
 //     backup that is missing from the listing began after the listing.
-//  2. Such a backup uses only the files of the newest listed backup, and files written since then. Prune keeps both.
-//     It recognizes the latter by the [File.Generation] in their names.
+//  2. Such a backup may reuse the files of the newest listed backup. Prune keeps these files.
+//  3. All its other files were written after the newest listed backup. Prune recognizes them by the
+//     [File.Generation] in their names, and keeps them too.
 //
 // TestFrozenPrune freezes Prune before each of its requests to the store.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
@@ -116,11 +117,11 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A manifest that cannot be read might still be intact: it could need another encryption key or a newer
-		// release. Prune does not know that backup's time, so it cannot apply a time-based rule to it. Continue only if
-		// both conditions hold:
-		//   - Last is the only field of the rule that is set.
-		//   - At least rule.Last newer backups are intact.
+		// An unreadable manifest might still be intact: it could need another encryption key or a newer release. Its
+		// backup's time is unknown, so Prune cannot tell whether a time-based rule would keep the backup. Continue only
+		// if both conditions hold:
+		//   - The rule only keeps the newest rule.Last backups.
+		//   - At least rule.Last intact backups are newer than the unreadable one.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -140,15 +141,15 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments (files of changes) that Prune may remove. The argument is the result of
-// [Retention.keeps].
+// unneededSegments returns the [Segment] files that Prune may remove. The map comes from [Retention.keeps], and is true
+// for the ID of each backup whose later segments must stay.
 func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
 	// A restore replays only segments that are newer than its backup. So the segments of a [Line] with no backups left
 	// (c.orphans) are never needed: any future backup will be newer than all of them.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup whose later changes must be kept. No restore needs the [Segment] files before that
-		// backup.
+		// Find the oldest backup on top of which a restore may still replay segments (files of changes). Segments older
+		// than this backup are not needed.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

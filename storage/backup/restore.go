@@ -78,7 +78,8 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Restore turns a checkpoint into the state of a new member. Repository.Copy must write the checkpoint first.
+// Restore turns a backup's Pebble checkpoint into the state of a new member. Before running a Restore, copy the
+// checkpoint out of the repository with Repository.Copy.
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
@@ -139,8 +140,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Source must return the same string for two restores that reach the same state from different segments. So
-	// identify the leases and users by their checksums, not by the segments.
+	// Two restores can reach the same state from different segments, and must then return the same string. So the
+	// string names no segments, and identifies the leases and users by their checksums.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -170,8 +171,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Forget the fallback leases collected from earlier change sets. Incremental backups are applied in full and in
-		// order, so these leases are no longer needed.
+		// Drop the leases that were kept from earlier change sets in case a key still refers to them (see
+		// leaseSet.fallback). They are no longer needed, because incremental backups are applied in full and in order.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

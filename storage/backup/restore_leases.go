@@ -12,15 +12,14 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback is where the restore looks for a key's lease if leaseSet.live lacks that lease. This happens in three
-	// cases:
+	// fallback holds the leases that appeared in a change set or were removed from leaseSet.live. It is cleared before
+	// each incremental backup is applied.
+	//
+	// The restore uses this map if a key's lease is missing from leaseSet.live. A lease can be missing in three cases:
 	//   - The restore stops in the middle of a [Segment].
 	//   - The lease was revoked while the member was producing the last change set.
 	//   - The restore skipped the segment that granted the lease. Segments that end at the same revision are
 	//     sorted by time, so their order can be wrong if the members' clocks differ.
-	//
-	// The map holds the leases that appeared in a change set or were removed from leaseSet.live. It is cleared before
-	// each incremental backup is applied.
 	fallback map[int64]mvcc.Lease
 }
 
@@ -56,8 +55,8 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 }
 
-// addFallback keeps l in case a restored key refers to it and s.live lacks it. It ignores a lease that has no ID or is
-// marked as revoked.
+// addFallback saves a lease in s.fallback. The restore looks there if the lease of a restored key is missing from the
+// live leases. addFallback ignores a lease that has no ID or is marked as revoked.
 func (s *leaseSet) addFallback(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.fallback[l.ID] = l

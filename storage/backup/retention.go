@@ -19,28 +19,26 @@ type Retention struct {
 	Hourly, Daily, Weekly int
 }
 
-// minInterval applies to backups without a schedule. It is a lower bound on the time that nextSteadyTime expects
-// between two such backups.
+// minInterval is the shortest time that nextSteadyTime expects between two unscheduled backups.
 const minInterval = time.Hour
 
 // nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
 //
-// Steady time follows the clock, but advances by at most one backup interval from one backup to the next. Retention
-// measures ages in steady time and never reads the clock. So a clock jump or a long pause cannot expire all backups at
-// once.
+// Steady time follows the clock, but advances by at most the expected interval from one backup to the next. Retention
+// measures the ages of backups in steady time. So a clock jump or a long pause cannot expire all backups at once.
 //
-// The last argument is the interval of the backup schedule. If it is 0, the interval is estimated.
+// The expected interval is given by scheduled. If scheduled is 0, the interval is estimated.
 func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
 	}
 	interval := max(now.Sub(previous.Time), 0)
 	if scheduled == 0 {
-		// Without a schedule, expect the interval between the two previous backups, but at least minInterval.
+		// There is no backup schedule, so estimate its interval from the time between the two previous backups.
 		scheduled = max(previous.Interval, minInterval)
 	}
-	// Advance by the time since the previous backup, but at most by the expected interval between backups. Steady time
-	// never goes back, even if the clock does.
+	// The new [Manifest.SteadyTime] is the previous one plus the time since the previous backup. The step is capped at
+	// the expected interval between backups. It is never negative, even if the clock has gone back.
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
@@ -73,16 +71,17 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// A Line (one unbroken sequence of revisions) may have ended because the cluster was lost, which makes its last
-	// backup valuable. So keep the last backup of each Line, unless it is older than every backup kept so far.
+	// Keep the last backup of each Line (an unbroken sequence of revisions). That backup is valuable, because the Line
+	// may have ended with the loss of the cluster. But skip it if it predates the oldest backup that the retention rule
+	// keeps.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// All changes made after the backup windowStart must stay restorable, whichever [Line] they belong to. A
-		// segment can be applied only to a backup of its own Line. So if l is not windowStart's Line and has segments
-		// newer than windowStart, keep l's last backup before windowStart.
+		// The retention period begins at the backup in windowStart. All later changes must stay restorable, including
+		// those of other Lines. A segment can be applied only to a backup of its own [Line]. So if another Line has
+		// segments in the period, keep that Line's last backup from before the period.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {
@@ -92,8 +91,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// The newest backup may come from a member that lagged, and "restore latest" may then choose an older backup. Keep
-	// that one too.
+	// Keep the backup that "restore latest" would use. It is not always the most recent backup, which may hold stale
+	// data from a lagging member.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

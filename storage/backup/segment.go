@@ -72,8 +72,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest stored revision of the named [Line], one unbroken sequence of revisions. It
-// considers backup m and the line's intact segments. If m and a segment end at the same revision, Tip returns m.Mark.
+// Tip returns the [Mark] of the newest stored revision of a [Line]. That revision is the end of either backup m or the
+// line's newest intact segment, whichever is later. In a tie, Tip returns m.Mark.
 //
 // m may be nil. If there is neither a backup nor a segment, Tip returns the zero [Mark].
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {

@@ -116,8 +116,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether c's backup, or any of its [Segment] files, is no longer in the catalog. In a bucket,
-// readers hold no lock, so a Prune can run during verification.
+// wasPruned reports whether the backup or a [Segment] file that c needs has been removed from the catalog. This can
+// happen during verification, because readers do not lock a repository in S3 against Prune.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
@@ -135,8 +135,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds h to v.Damage, unless the [Hole] is harmless. A hole is harmless if a compaction caused it and a later
-// backup exists.
+// checkHole reports h, a range of missing revisions, in v.Damage. It makes an exception if a compaction caused the hole
+// and a later backup exists, because such a hole is harmless.
 //
 // To find the cause, checkHole reads the first segment after the hole. If a later backup exists but the store fails to
 // deliver that segment, checkHole cannot decide, and returns an error.

@@ -127,8 +127,8 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// page checks the subtree at page id. parentKey is the key under which the parent refers to the page. inNameTree is
-// true if the page belongs to the tree of bucket names.
+// The page method checks a page and its subtree. parentKey is the key under which the parent refers to the page.
+// inNameTree is true if the page belongs to the tree of bucket names.
 func (c *checker) page(id uint64, depth int, inNameTree bool, parentKey []byte) error {
 	b, err := c.take(id)
 	if err == nil && depth > maxDepth {

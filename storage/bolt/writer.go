@@ -45,8 +45,8 @@ const (
 // computes it.
 type Layout struct {
 	root uint64
-	// namesPage is the first page after the last bucket's rows and any padding. The rest of the top-level tree, which
-	// lists the buckets by name, is written from there.
+	// namesPage is the first page after the last bucket's rows and any padding. The pages from there to the end of the
+	// file belong to the top-level tree, which lists the buckets by name.
 	namesPage uint64
 	pages     uint64
 }
@@ -79,15 +79,16 @@ func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
 // Writer receives the rows of a file. Buckets must arrive in name order, and the rows of a bucket in key order. A
 // Writer is not safe for concurrent use.
 type Writer struct {
-	// out is nil during Plan.
+	// out receives the file's bytes. It is nil in [Plan], which only computes the layout.
 	out  io.Writer
 	next uint64
 	err  error
 
-	// planned is Layout.namesPage: the first page after the last bucket's rows and any padding. It is 0 during Plan.
+	// The field planned holds the page number at which the last bucket must end, including any padding. Write copies it
+	// from Layout.namesPage. It is 0 during Plan.
 	planned uint64
-	// names is the top-level tree, which lists the buckets by name. rows is the tree of the bucket that is being
-	// written, and name is that bucket's name.
+	// The field names is the top-level tree, which lists the buckets. The fields rows and name are the tree and the
+	// name of the bucket that is being written.
 	names, rows tree
 	name        []byte
 	inBucket    bool
@@ -132,8 +133,9 @@ func (w *Writer) Set(key, value []byte) error {
 // maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
 const maxReserveKey = 512
 
-// Reserve reserves pages for a bucket's rows, so that the caller need not add each row during Plan. The arguments
-// are the number of rows, the total size of their keys and values, and the maximum key length.
+// Reserve reserves enough pages for all rows of the current bucket. During [Plan], the caller may call Reserve instead
+// of adding each row. The arguments are the number of rows, the total size of their keys and values, and the maximum
+// key length.
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -141,8 +143,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: cannot reserve pages for keys of %d bytes; the limit is %d", maxKey, maxReserveKey)
 	}
-	// Reserve enough leaf pages for the worst case, in which a page loses its header and 1/maxWaste of its space. The
-	// last leaf may be almost empty.
+	// Reserve enough leaf pages for the worst case: each page has a header, and also leaves 1/maxWaste of its space
+	// unused. The last leaf may be almost empty.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	leaves := total/used + 2
@@ -183,9 +185,9 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit, close the leaf, but only if it is nearly full. Otherwise let the leaf grow into overflow
-	// pages, so that its free space is not wasted. For example, closing a leaf after one value of 3/4 of a page would
-	// waste the other 1/4.
+	// Start a new leaf if the row does not fit and the current leaf is nearly full. A leaf with more free space grows
+	// into overflow pages instead. For example, ending a leaf after one value of 3/4 of a page would waste the other
+	// 1/4.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -251,8 +253,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full, so e starts a new page. Move the full page's last element to the new page too, because
-		// every branch page needs minBranch elements. The condition n > minBranch leaves enough in the full page.
+		// The page is full, so e starts a new page. Every branch page needs at least minBranch elements, so move the
+		// full page's last element to the new page too. The full page still has at least minBranch elements afterwards.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -266,8 +268,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the remaining pages of t, resets t, and returns its root page. If the tree would end before endPage,
-// the root is padded with overflow pages up to endPage.
+// finish writes the remaining pages of t, resets t, and returns its root page. The root is written last. Any unused
+// pages between the root and endPage become overflow pages of the root.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {

@@ -7,7 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Cache.Fit keeps the cache small unless misses are frequent. There are two reasons:
+// These constants control the size of the block cache. [Cache.Fit] keeps the cache small unless misses are frequent,
+// for two reasons:
 //   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
 //   - A miss costs only a few microseconds, because the operating system also caches the files.
 const (
@@ -84,7 +85,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// Shrink the cache to its size before the scans, or repeated full scans would fill it.
+			// The last scan has ended. Shrink the cache to its earlier size. Otherwise repeated full scans would fill
+			// it.
 			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}

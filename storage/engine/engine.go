@@ -62,7 +62,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
-	// Do not rewrite new blob files. The next MVCC compaction comes within minutes, and may free most of their values.
+	// Wait before rewriting a recently created blob file. The next MVCC compaction comes within minutes, and may free
+	// most of the file's values.
 	RewriteMinimumAge: 5 * time.Minute,
 }
 
@@ -75,11 +76,10 @@ const (
 	minRuns, maxRuns = 4, 16
 )
 
-// runs returns the number of sorted runs at which an LSM compaction starts. Each memtable flush adds one run.
+// runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
 func (c *Config) runs() int {
-	// The smaller the memtables, the more flushes it takes to trigger an LSM compaction. With a fixed number of
-	// flushes, Pebble would write 1.3 times as much to disk with 8 MiB memtables as with 32 MiB ones (measured with
-	// 1 KiB puts).
+	// Allow more runs if the memtables are small, so that LSM compactions do not become more frequent. With a fixed
+	// number of runs, 8 MiB memtables caused 1.3 times the disk writes of 32 MiB memtables (measured with 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -118,8 +118,8 @@ type Config struct {
 	manifestBytes, longManifest int64
 }
 
-// Open opens the database, or creates an empty one. After a disk failure the directory stays locked
-// until the process ends.
+// Open opens the database, or creates an empty one. If the disk fails during Open or later, the database's directory
+// stays locked until the process ends.
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")

@@ -53,12 +53,13 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort reports an error that Pebble itself treats as fatal. It is like fail, but also stops the deletion of files.
+// abort reports an error that Pebble itself treats as fatal. It stops the deletion of files, and then calls
+// [failStop.fail].
 //
 // Deletions are unsafe after such an error. A running LSM compaction may record its result in a manifest that Pebble
 // will never read, and then delete its input tables. Pebble needs those tables after a restart.
 //
-// In contrast, fail allows deletions, so that Pebble can remove partly written tables from a full disk.
+// After other errors, deletions stay allowed, so that Pebble can remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {
 	fs.aborted.Store(true)
 	fs.fail(err)

@@ -16,8 +16,8 @@ type Fuse struct {
 	err       error // set before blown is closed
 }
 
-// NewFuse returns a Fuse that passes the database's first failure to onFailure. From then on, Do and Err return the
-// error that onFailure returned.
+// NewFuse returns a new [Fuse]. When the database first fails, the Fuse calls onFailure to convert the error. From then
+// on, Do and Err return the converted error.
 func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }

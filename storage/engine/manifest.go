@@ -25,16 +25,16 @@ const (
 	tagLastSequence   = 4   // sequence number
 	tagDeletedTable   = 6   // LSM level, file number
 	tagNewTable       = 100 // LSM level, file number, size, first and last key, lowest and highest sequence number
-	tagNewTableFields = 103 // like tagNewTable, followed by tagged fields up to tableEnd
+	tagNewTableFields = 103 // the fields of tagNewTable, then optional tagged fields, then the tag tableEnd
 	tagNewBacking     = 105 // file number and size of a file that backs virtual tables
 	tagDeletedBacking = 106 // file number
 	tagNewBlob        = 107 // blob file ID, file number, size, size of the values, time
 	tagDeletedBlob    = 108 // blob file ID, file number
 
 	tableEnd    = 1
-	tableMarked = 2  // whether the table is marked for LSM compaction (a string)
+	tableMarked = 2  // string-encoded flag that marks the table for LSM compaction
 	tableTime   = 6  // creation time of the table (a string)
-	tablePartOf = 66 // number of the file that backs a virtual table
+	tablePartOf = 66 // tag for the number of a virtual table's backing file
 	tableBlobs  = 69 // blob reference depth, number of blob files, then the ID and value size of each
 	bottommost  = 6  // the number of the lowest LSM level; not a tag
 )
@@ -64,7 +64,8 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// backing is the number of the backing file that contains the table. It is valid only if isPart is set.
+		// backing is the number of the physical file that contains a virtual sstable. It is valid only if the table is
+		// virtual (tableField.isPart).
 		backing uint64
 		isPart  bool
 		// field is the encoded field, with its tag.
@@ -191,7 +192,7 @@ func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
 	}
-	// Apply the manifest edit one kind of field at a time, as Pebble does, and not in the order of the encoding.
+	// Apply the edit's changes grouped by kind, as Pebble does. The order in which they were encoded does not matter.
 	for _, b := range e.newBlobs {
 		b.field = bytes.Clone(b.field)
 		l.blobs[b.id] = b
@@ -201,7 +202,9 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		if have.number == b.number { // A different file number means that this edit has replaced the blob file.
+		// Keep the blob if its file number differs: this manifest edit has then added a replacement file with the same
+		// ID.
+		if have.number == b.number {
 			delete(l.blobs, b.id)
 		}
 	}

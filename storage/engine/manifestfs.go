@@ -29,8 +29,8 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once the database is open. From then on, the manifest is not shortened: only checkpoints read it,
-	// and they need its real length.
+	// opened is set once the database is open. From then on, Open returns the real manifest instead of a shortened
+	// copy. Only checkpoints read the manifest at that stage, and they need its real length.
 	opened atomic.Bool
 }
 

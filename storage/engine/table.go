@@ -37,7 +37,7 @@ func setTableOptions(opts *pebble.Options) {
 // objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack tunes opts for strong compression, and to avoid LSM compactions (see Config.Packed).
+// pack tunes opts for Config.Packed: it selects strong compression, and avoids LSM compactions.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
@@ -71,8 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Pebble's value blocks store a key's older versions apart from its newest one. Disable them with Config.Packed,
-	// because the versions compress better when they are together.
+	// Pebble's value blocks store a key's older versions apart from its newest one. If Config.Packed is set, turn value
+	// blocks off, because the versions compress better when they are together.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -102,12 +102,12 @@ func (t *TableWriter) Close() error {
 	return nil
 }
 
-// Replace replaces all rows in [lower, upper) with the tables at paths, and takes ownership of those files. A
-// reader sees the old rows or the new ones, never a mix. Open iterators stay valid.
+// Replace replaces all rows in [lower, upper) with the rows of the given SSTable files, and takes ownership of those
+// files. A reader sees the old rows or the new ones, never a mix. Open iterators stay valid.
 //
 // When Replace returns, the new rows and all earlier commits to db are durable.
 //
-// REQUIRES: all keys of the tables are in [lower, upper), and nothing writes to that range. Neither lower nor
+// REQUIRES: all keys in the files are in [lower, upper), and nothing writes to that range. Neither lower nor
 // upper has a version suffix.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
 	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the range, the

@@ -9,16 +9,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may delete any number of keys, and other requests wait while it is evaluated. So evaluation deletes at most
-// Limits.Listed keys one by one. If there are more:
+// A request may delete any number of keys. Its evaluation must still be short, because other requests wait for it. So
+// evaluation deletes at most Limits.Listed keys one by one. If there are more:
 //
 //  1. Do returns an UncountedError. The request had no effect.
 //  2. The caller counts the keys (UncountedError.Count) while the group serves other requests. It
 //     then retries with the counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does
 //     not list its keys (mvcc.BulkDelete).
-//  4. If step 3 would have to examine too many changes, the request returns to step 1. Counting again is usually faster
-//     than the first count. After several attempts, step 3 is allowed to examine more changes (keyCount.recountLimit).
+//  4. If step 3 would have to examine too many changes, the request returns to step 1. A repeated count
+//     is usually faster, so fewer changes accumulate during it. After several attempts, step 3 is also
+//     allowed to examine more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -51,7 +52,8 @@ type selectionID struct {
 	group mvcc.GroupID
 	lease int64
 	start string
-	// end is the span's end key, or "\x00" if the span has no upper bound. No bounded span has that end key.
+	// end is the span's end key, or "\x00" if the span has no upper bound. This is unambiguous, because no bounded span
+	// ends at "\x00".
 	end string
 }
 
@@ -97,8 +99,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] failed to count some of the keys that the request deletes. A group's
-// keys cannot be counted while the group applies a large write or a compaction ([mvcc.ErrUnsettled]).
+// Unsettled reports whether counts is incomplete. [UncountedError.Count] skips a group that is applying a large write
+// or a compaction, because the group cannot count its keys at that time ([mvcc.ErrUnsettled]).
 //
 // REQUIRES: counts was returned by u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -116,15 +118,15 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits the work of request.recount, which updates an earlier count of keys by examining the changes
-	// since then. If there are more changes than this, the caller must count the keys again. The limit grows after
-	// repeated attempts (see recountLimit).
+	// maxRecounted is the maximum number of changes that request.recount examines to update an earlier count of keys.
+	// If there are more changes, the caller must count the keys again. The limit grows after repeated attempts (see
+	// recountLimit).
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan calls ctx.Err periodically,
-	// and boundedContext aborts it after this many calls. A limit on the number of keys found would not be enough,
-	// because the scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan checks its context
+	// periodically, and is aborted after maxScanChecks checks (see boundedContext). A limit on the number of keys found
+	// would not be enough, because the scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -137,8 +139,8 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Allow a few keys to be deleted one by one even if the request has used up its limit. Otherwise every further
-	// range, however small, would become a BulkDelete.
+	// Always allow a few individual deletes, even if the request has already reached Limits.Listed. Otherwise every
+	// further range, however small, would become a BulkDelete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -306,7 +308,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. The request's other changes cannot affect these keys (see mustList).
+	// Cache the number of keys in c.Span for the rest of the request. The number stays valid, because the request has
+	// no other changes in that span (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -334,8 +337,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers the version of key at revision mod. readHead must return
-// that version's metadata. It is called only if the result depends on the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision.
+// readHead must return that version's metadata. readHead is called only if the result depends on the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

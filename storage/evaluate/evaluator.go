@@ -15,16 +15,16 @@ var (
 	//
 	// It is returned for a read at an unapplied revision, and for a bulk delete that overlaps another one in flight.
 	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
-	// ErrMultiGroup means that a request needs a MultiGroup, for example because its lease has keys in other
-	// groups.
+	// ErrMultiGroup means that a request involves several raft groups, for example because its lease has keys in other
+	// groups. A [MultiGroup] must evaluate such a request.
 	ErrMultiGroup = errors.New("evaluate: the request involves more than one raft group")
 )
 
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g has joined the lease, which means that the core group has recorded g as a user of
-	// the lease. A group must join a lease before it attaches keys to it.
+	// Joined reports whether group g may attach keys to the lease. A group must first join the lease, which the core
+	// group records.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
@@ -139,8 +139,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache of key metadata instead of updating it. If the log entry has many keys, they would evict
-		// everything else anyway. If it has a bulk delete, the cache may hold deleted keys.
+		// Clear the cache of key metadata instead of updating it. A log entry with many keys would evict all cached
+		// keys anyway. After a bulk delete, the cache could still hold deleted keys.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -174,8 +174,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// A group other than core must join a lease before it attaches keys to it (see [Leases.Joined]). Only a
-		// [MultiGroup] can make it join. If the group has joined, the lease is known to exist.
+		// This group may attach keys to the lease only if core has recorded the group as a user of the lease (see
+		// [Leases.Joined]). That record also proves that the lease exists. Adding the record requires a [MultiGroup].
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -211,7 +211,7 @@ const timeStep = 1000
 // recordTime records the current time in the entry, normally at most once per timeStep.
 func (e *Evaluator) recordTime() {
 	now := e.cfg.Time()
-	// If the clock has gone backwards, do not wait for timeStep to pass.
+	// Record the time if timeStep has passed since the last timestamp, or if the clock has gone backwards.
 	if now != 0 && (now >= e.lastTime+timeStep || now < e.lastTime) {
 		e.lastTime = now
 		e.effects.Time(now)
@@ -221,8 +221,8 @@ func (e *Evaluator) recordTime() {
 // grow implements [scope]. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// advanceRevision implements [scope]. It must never be called, and panics. Only a migration's [Mirror] request skips
-// revisions, and a [MultiGroup] evaluates that request.
+// advanceRevision implements [scope]. It panics, because an Evaluator never skips revisions. Only a migration's
+// [Mirror] request does so, and a [MultiGroup] evaluates that request.
 func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
@@ -230,8 +230,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It does nothing, because there are no groups to detach from the lease. An Evaluator
-// revokes a lease only if no group other than core may attach keys to it (see mayRevoke).
+// revoked implements [scope]. It does nothing, because an Evaluator revokes only leases that are confined to the core
+// group (see mayRevoke). [MultiGroup] revokes all other leases.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

@@ -19,14 +19,14 @@ var (
 	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
 )
 
-// Mirror is a request that copies changes from a source cluster, at their original revisions. The changes are not
-// evaluated again. Each one is just assigned to its raft group.
+// Mirror is a request that copies changes from a source cluster, at their original revisions. Each change goes to the
+// raft group that owns its key, without being evaluated again.
 //
-// The request is atomic. It applies Grants, Revisions, Revokes and Compact, in that order.
+// The request is atomic. Its fields are applied in this order: Grants, Revisions, Revokes, Compact.
 //
-// Revisions that already exist are skipped, so it is safe to resend them, even in different batches.
+// A revision that already exists is skipped. So it is safe to send a revision again, even in a different batch.
 type Mirror struct {
-	// After is the source's last revision before Revisions[0]. The source has no changes between the two.
+	// After is the revision of the source cluster's last change before Revisions[0].
 	After int64
 	// Grants lists the leases to create. A lease that already exists gets the new TTL.
 	Grants []LeaseGrant
@@ -166,7 +166,7 @@ func (r *request) mirrorGrant(g LeaseGrant) {
 	r.lease(g.ID, true)
 }
 
-// mirrorRevoke revokes a lease if it has no keys after the request's changes.
+// mirrorRevoke revokes a lease, unless keys are still attached to the lease after the [Mirror] request's changes.
 func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
@@ -197,8 +197,9 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves the revision of a [Mirror] request's first change, if any, and the request's last
-// revision. This keeps the revisions copied from the other cluster from being published before they are applied.
+// reserveMirroredRevisions keeps the revisions that a [Mirror] request copies from being published before they are
+// applied. It reserves the request's last revision. If the request changes keys, it also reserves the revision of the
+// first change.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

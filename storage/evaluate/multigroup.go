@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined holds the changes that this batch has made to Leases.Groups. It maps the ID of each affected lease to its
-	// new list of groups. As in Leases.Groups, the list omits the core group.
+	// joined maps a lease ID to the new list of groups that are allowed to attach keys to the lease. It covers only the
+	// leases whose list this batch has changed. As in Leases.Groups, the list omits the core group.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,8 +58,9 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: start from the newest revision that clients can see, not from the greatest applied revision (m.base). Any
-		// revisions between these two belong to groups that this batch of requests does not touch.
+		// NB: evaluate the batch at the newest revision that clients can see. This revision may differ from the
+		// greatest applied revision (m.base). Any revisions between the two belong to groups that the batch does not
+		// touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()

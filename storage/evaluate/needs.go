@@ -14,12 +14,12 @@ type Router interface {
 //
 //   - for a request with keys, the groups that own the keys. For a transaction, this includes the
 //     keys of all compares and of both branches.
-//   - for a lease revocation, the core group and the groups that have joined the lease.
-//   - for a Mirror, all groups.
+//   - for a lease revocation, the core group and the groups that may have keys attached to the lease.
+//   - for a [Mirror], which copies changes from another cluster, all groups.
 //   - for any other request, the core group.
 //
-// A group must join a lease before it attaches keys to that lease (see [Leases]). A put that requires a join also
-// touches the core group, but Needs does not detect this. Evaluating such a put returns ErrMultiGroup.
+// NB: before a group first attaches a key to a lease, it must register with the core group (see [Leases]). So such a
+// put also touches the core group, but Needs does not detect this. Evaluating the put returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {
@@ -43,7 +43,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		// A Mirror copies changes from another cluster, and needs all groups.
+		// A Mirror copies changes from another cluster into any group. The span below covers all keys.
 		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {

@@ -89,7 +89,8 @@ const (
 
 // Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
 //
-// An empty range is treated like a missing key. Its version, revisions and lease are 0, and any CompareValue is false.
+// A range that contains no keys is treated like a missing key. For a missing key, the version, revisions and lease are
+// 0, and every comparison of the value is false.
 type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult

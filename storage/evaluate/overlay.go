@@ -107,15 +107,16 @@ type workingState struct {
 	heads heads
 	// overlay holds the changes of earlier requests that are evaluated but not yet applied.
 	overlay *overlay
-	// entries points to the entries in flight, followed by the entry being built.
+	// entries points to the list of log entries that are evaluated but not yet applied. The last element is the entry
+	// that is being built.
 	entries *[]entry
 	own     map[string]*version
 	// changed lists the keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is a shared deletion marker. [workingState.unapplied] returns it in place of an unapplied version that
-	// a later BulkDelete has deleted.
+	// tombstone is a shared deletion marker. If a BulkDelete has deleted a key's newest unapplied version,
+	// [workingState.unapplied] returns this marker instead.
 	tombstone *version
 }
 

@@ -39,8 +39,8 @@ func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
 }
 func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
 
-// viewAt returns a view at rev, or at the current revision head if rev is not positive. It runs its checks in etcd's
-// order.
+// viewAt returns a view of the state at revision rev. head is the current revision, and is used if rev is not positive.
+// viewAt returns ErrFutureRevision if rev is greater than head.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	switch {
 	case rev > head:
@@ -65,7 +65,7 @@ func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, erro
 	return res, err
 }
 
-// MaxExcess bounds the error of Extent.Bytes. The estimate is at most MaxExcess bytes too high for each key.
+// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates the size of a result.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
@@ -168,9 +168,9 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a range read visits before it yields the processor. Without yielding, the read
-// would run for several milliseconds before Go preempts it. A concurrent write needs only 10 µs of work, but could wait
-// several milliseconds for a processor at every handoff between goroutines.
+// yieldEvery is the number of keys that a range read visits before it yields the processor. Yielding keeps concurrent
+// writes fast. Go preempts a read only after several milliseconds. A write needs just 10 µs of work, but could wait for
+// such a preemption at every handoff between goroutines.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// request is a request under evaluation. It collects its changes until request.commit adds them to the next raft entry
-// and to the overlay of changes in flight.
+// request holds the state of one request during its evaluation, including the changes made so far. request.commit adds
+// these changes to the next raft entry, and makes them visible to later requests.
 type request struct {
 	s   *stage
 	ctx context.Context
@@ -20,11 +20,10 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision, or 0 if the request has changed no key yet. The first change sets it to a
-	// provisional value, above every revision that the request can see. takeRevision replaces that value with the final
-	// one.
+	// main is the request's revision. It is 0 until the request changes a key. It is then provisional, and above every
+	// revision that the request can see. takeRevision assigns the final revision.
 	//
-	// For a [Mirror], main stays 0, because each change keeps its revision from the source cluster.
+	// A [Mirror] request leaves this field at 0, because each change keeps its revision from the source cluster.
 	main int64
 	// jumpTo is the store's revision after a [Mirror] request has copied changes from another cluster. It is 0 unless
 	// such a request raises the revision.
@@ -34,7 +33,8 @@ type request struct {
 	size int
 	// multiOp is set if the request has several ops, which see each other's changes.
 	multiOp bool
-	// deferredFilters holds the Ranges that must be filtered once the request's final revision is known.
+	// deferredFilters holds the Ranges whose revision filters, such as MinMod, must wait until the request's final
+	// revision is known.
 	deferredFilters []deferredFilter
 	// sub is the sub-revision of the next change.
 	sub int64
@@ -50,15 +50,15 @@ type request struct {
 	// beforeChanges holds functions that write the effects that must precede the key changes. The only such effects
 	// are the lease grants of a Mirror request.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that write the effects that must follow the key changes. These effects concern
-	// leases, compaction and internal tables (see [Records]).
+	// afterChanges holds functions that append more effects after the key changes. These effects concern leases,
+	// compaction and internal tables (see [Records]).
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
 	// table names the internal table that the request changes, if any (see [Records]).
 	table string
-	// version is the new table version of request.table, a table of cluster data such as users or alarms.
+	// version is the version that the table (request.table) has after this request.
 	version int64
 }
 
@@ -77,9 +77,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	assumed := r.main
-	// NB: the max is needed because Config.Next can return less than the provisional revision. That happens if a new
-	// sequencer has replaced this one, and this member has applied the new sequencer's changes without noticing yet. In
-	// that case the revision does not matter, because the request's log entry will be dropped.
+	// NB: Config.Next can return less than r.main, the provisional revision. That happens if this member has applied
+	// changes from a new sequencer, but has not yet noticed that it was replaced. The revision then does not matter,
+	// because the request's log entry will be dropped.
 	r.main = max(r.s.cfg.Next(), assumed)
 	if r.main != assumed {
 		for i := range r.changes {
@@ -126,8 +126,8 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 	}
 }
 
-// renumber corrects the versions in kvs that the request itself wrote. from is the provisional revision that the
-// evaluation used, and to is the final one.
+// renumber replaces a request's provisional revision (from) with its final revision (to) in kvs. This affects only the
+// keys that the request itself wrote.
 func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
 	for _, kv := range kvs {
 		if kv.ModRevision == from {
@@ -146,7 +146,7 @@ type change struct {
 	name        string
 	v           *version
 	leaseBefore int64
-	// bulk is set for a bulk delete. key is then its first key.
+	// bulk is set if the change is a bulk delete. change.key is then the first deleted key.
 	bulk *mvcc.BulkDelete
 }
 

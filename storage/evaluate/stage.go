@@ -52,11 +52,11 @@ type scope interface {
 	grow(bytes int)
 	// advanceRevision raises the revision to main, but changes no key.
 	advanceRevision(main int64)
-	// core returns the buffer for the core group's effects: the encoded changes to leases, to the compacted revision
-	// and to internal tables (see [Records]).
+	// The core method returns the buffer for the core group's encoded effects. These effects change leases, the
+	// compacted revision and internal tables (see [Records]).
 	core() *mvcc.Effects
-	// revoked is called after a lease's revocation has been encoded, so that the [scope] can record that no group has
-	// keys of that lease any more.
+	// The revoked method is called after a lease's revocation has been encoded. The [scope] can then record that the
+	// lease no longer has keys in any group.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
@@ -77,7 +77,7 @@ type stage struct {
 	// yielding is set during a call of Config.Meanwhile.
 	yielding bool
 	scope    scope
-	// limits bounds the changes of each request of the entry being built.
+	// limits bounds how much one request may change. It is refreshed from Config.Limits for each new log entry.
 	limits Limits
 
 	overlay overlay
@@ -85,8 +85,8 @@ type stage struct {
 	// newest is the latest revision that this stage has assigned. For an [Evaluator], it starts at the state's applied
 	// revision. For a [MultiGroup], it starts at Config.Present, the latest revision that clients can see.
 	newest int64
-	// base is the greatest revision that any group had applied when [MultiGroup.Begin] started the current batch. It is
-	// 0 if the stage belongs to an [Evaluator].
+	// base is used only by a [MultiGroup], and is 0 in an [Evaluator]. It is the highest applied revision of all groups
+	// at the start of the current batch (see [MultiGroup.Begin]).
 	base int64
 	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
 	lastCompaction int64

@@ -20,7 +20,8 @@ import (
 // branches records which branch a transaction takes.
 type branches struct {
 	succeeded bool
-	// nested has one element for each transaction in the chosen branch, in order.
+	// nested records the branches that nested transactions take. It has one element for each Txn op in this
+	// transaction's chosen branch, in order.
 	nested []branches
 }
 

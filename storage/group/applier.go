@@ -173,8 +173,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// Leave this entry for the next batch. A very large entry (see mvcc.Store.IsLong) must be the first of its
-			// batch. So must a fence, the entry that begins an epoch (see Line.Applied).
+			// Leave this entry for the next batch. Two kinds of entries must be the first in their batch:
+			//   - a very large entry (see mvcc.Store.IsLong)
+			//   - a fence, which begins an epoch (see Line.Applied)
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -240,8 +241,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether a log entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). If an entry
-// was split over several raft entries, the last of them always counts as long.
+// isLong reports whether a log entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). The last
+// piece of a split entry always counts as long.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

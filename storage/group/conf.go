@@ -151,8 +151,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// [Log.MakeSole] promotes the remaining member to voter with a forced change. That change carries no row (the
-	// member's stored description), so keep the existing row.
+	// Keep the member's stored description (its row) if [Log.MakeSole] forced this change to promote the member to
+	// voter. Such a change carries no description.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -221,9 +221,9 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The voter list in r is stale if the log holds an unapplied configuration change, as it can on a joining member.
-	// The search below looks for such a change, but sees only entries that are on disk. So return false while log
-	// writes are pending. The candidate will ask for the vote again.
+	// An unapplied configuration change would make the voter list stale, as can happen on a joining member. The code
+	// below searches the log for such a change, but sees only entries on disk. So return false while log writes are
+	// pending. The remaining voter will ask for this replica's vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

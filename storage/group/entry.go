@@ -37,8 +37,8 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion is an upper bound on S2's compression ratio: at best, five compressed bytes expand to about
-	// 1<<24 bytes. Data that claims to expand by more than this factor is damaged.
+	// maxExpansion is a generous upper bound on S2's compression ratio. Even in the best case, S2 needs five bytes to
+	// encode about 1<<24 bytes. Compressed data that declares a higher ratio is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -102,8 +102,8 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. The function takes at most one byte from each 8-byte
-	// word, so worthSampling is the minimum size of its input.
+	// sampled is the number of bytes that looksRandom examines. Each of these bytes comes from a different 8-byte word,
+	// so the input must be at least 8*sampled bytes long.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -114,11 +114,12 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		// Vary the offset within the 8-byte word. If data is an array of integers, a fixed offset would always hit the
-		// same byte of each integer.
+		// Take each sample from a different byte of its 8-byte word than the previous sample. In an array of integers,
+		// a fixed offset would always hit the same byte of each integer.
 		counts[data[i*step&^7+i%8]]++
 	}
-	// expected is the mean sum of the squares of counts if the bytes are random. For text the sum is many times larger.
+	// The loop below sums the squared count of each byte value. For random bytes, that sum averages the following
+	// constant. For text, it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {

@@ -49,8 +49,8 @@ type Unapplied struct {
 	Committed bool
 	// Completes is the ID of the multi-group change that a [KindCompletion] entry applies to this group.
 	Completes uint64
-	// Effects holds the entry's encoded effects. If the entry is a [KindDecision] (a change that spans several groups),
-	// Others holds its effects on the other groups. Both are valid only during the callback.
+	// Effects holds the entry's encoded effects on this group. The field Others holds the effects on the other groups,
+	// and is set only for a [KindDecision] entry. Both fields are valid only during the callback.
 	Effects, Others []byte
 }
 
@@ -102,11 +102,11 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 }
 
 // MakeSole durably makes the given member the only replica of the group. It commits the entries with index <= last, and
-// discards any later ones. It then appends configuration changes that remove the members in others (see
-// Log.OtherReplicas). The group continues in a new term that is greater than aboveTerm.
+// discards any later ones. It then appends configuration changes that remove the other replicas, which the caller gets
+// from Log.OtherReplicas. The group continues in a new term that is greater than aboveTerm.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
-// REQUIRES: no entry after last was committed by the old cluster.
+// REQUIRES: the old cluster committed no entry with index > last.
 func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) error {
 	l.mu.Lock()
 	term := max(l.hard.GetTerm(), aboveTerm) + 1

@@ -65,8 +65,8 @@ type Observer interface {
 	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
 	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before a received snapshot becomes readable. Versions below revision floor can be missing
-	// from the snapshot.
+	// Restoring is called before a received snapshot becomes readable. floor is a revision: the snapshot may lack
+	// versions below it.
 	Restoring(floor int64)
 	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
@@ -79,8 +79,8 @@ type Observer interface {
 	Fenced(epoch, completed uint64)
 	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()
-	// Configured is called when raft can accept the next configuration change. The previous change has already been
-	// reported by a call of Applied or Restored.
+	// Configured is called when raft can accept the next configuration change. It is called after Applied or Restored
+	// has reported the previous change.
 	Configured()
 }
 
@@ -97,8 +97,8 @@ type Transport interface {
 // Core is the part of the core group that other groups use to confirm that this member is still the sequencer. *Group
 // implements it.
 type Core interface {
-	// ConfirmLeadership calls answer once a quorum has confirmed that this member is still the sequencer. Only replies
-	// to messages sent after this call count toward the quorum.
+	// ConfirmLeadership runs the callback after a quorum has confirmed that this member is still the sequencer. Only
+	// replies to messages sent after this call count toward the quorum.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.
@@ -137,8 +137,8 @@ type Config struct {
 	// Formats returns the format level (see [Formats]) that the group may currently write. If the field is nil, the
 	// level is NewestFormats.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in other groups. A lagging member would be a poor leader, so it
-	// lets the others win elections if they can.
+	// Behind, if set, reports whether this member lags in other raft groups. A lagging member would be a poor leader,
+	// so it delays its campaign to let another member win the election.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -172,9 +172,10 @@ type Group struct {
 	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
 	// placeholder.go.
 	lent [][]byte
-	// lentTerm is the raft term in which the placeholders for the data in Group.lent were proposed.
+	// lentTerm is the raft term in which the entries in Group.lent were proposed. These entries are large, so raft was
+	// given short placeholders instead of their data (see placeholder.go).
 	lentTerm uint64
-	// lentSize is the total size in bytes of the large entries that were proposed as placeholders (Group.lent).
+	// lentSize is the total size in bytes of the entry data in Group.lent.
 	lentSize int
 	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see placeholder.go).
 	lendFrom int
@@ -193,8 +194,8 @@ type Group struct {
 	// cutting holds the requests of the large entry that Group.cut is splitting into several raft entries. They are
 	// neither queued nor in flight.
 	cutting []*Proposal
-	// kept is the length that the queue of requests had after the last scan by dropAbandoned. The next scan is due when
-	// the queue has doubled in length. Each tick resets this field to 0, to force a scan.
+	// kept is the length of Group.queue after dropAbandoned last scanned it. The next scan is due when the queue is
+	// twice as long. Each tick resets this field to 0, to force a scan.
 	kept int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
@@ -262,7 +263,8 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	// Raft never asks to write its initial hard state, which might not be on disk yet. Write it with the next entries.
+	// Write the initial hard state together with the next entries. It might not be on disk yet, and raft will not
+	// request this write.
 	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
@@ -350,13 +352,13 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	// If the loop ends inside g.handle, box may still hold requests taken from the inbox. Move them to the queue, where
-	// failAll finds them.
+	// g.handle can end this goroutine before it has queued all the requests in box.proposals. Move those requests to
+	// g.queue, so that failAll fails them too.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
-		// A leader evaluates no requests until its log append finishes (see canEvaluate), so new requests need not wake
-		// the loop.
+		// While a leader waits for a log append, new requests need not wake the loop. They can be evaluated only after
+		// the append has finished (see canEvaluate).
 		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
@@ -382,8 +384,8 @@ func (g *Group) isAlone() bool {
 // campaignAlone makes this replica the leader without waiting for an election timeout. It is called if the
 // replica is the only voter.
 func (g *Group) campaignAlone() {
-	// Raft refuses to campaign until all committed configuration changes are applied. So wait while any committed
-	// entries are unapplied, as they often are after a restart. noteApplied calls campaignAlone again.
+	// Raft refuses to campaign until all committed configuration changes are applied. So return if the applied index is
+	// behind the commit index, as it often is after a restart. noteApplied calls campaignAlone again later.
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -399,8 +401,8 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Force the next call of dropAbandoned to scan the queue. Normally it scans only after the queue has doubled in
-	// length, and a queue that is more than half full cannot double.
+	// Force the next call of dropAbandoned to scan the queue for cancelled requests. Normally it scans only after the
+	// queue has doubled in length. A queue that is more than half full cannot double, so it would never be scanned.
 	//
 	// NB: do not call dropAbandoned here, because tick can run while evaluateEntry iterates over the queue.
 	g.kept = 0
@@ -436,7 +438,7 @@ func (g *Group) written(m *raftpb.Message) {
 	g.stored(m)
 }
 
-// stored delivers the raft responses that are attached to an append, once the append is durable.
+// stored is called when the append m is durable. It delivers the raft responses that are attached to m.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -531,8 +533,8 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
-				// This replica lags, so let another one win the election: do not send this replica's pre-vote request.
-				// It still votes for others.
+				// Drop this replica's pre-vote request: the replica lags, so another replica should win the election.
+				// This replica still votes for other candidates.
 			case m.GetType() == raftpb.MsgVote:
 				// Hold back vote requests until the new term is durable, although raft would send them at once.
 				// Otherwise this replica could win the election, lose the term in a crash, and then lead the same term
@@ -566,13 +568,12 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log passes raft's append message m to the log writer. If only the commit index has changed, a sync is not
-// worth its cost. The new index is then written later, together with the next entries.
+// log passes raft's append message m to the log writer. If m changes only the commit index, log saves a sync by writing
+// that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Delaying the write of the commit index does not endanger elections (docs/protocol.md, 8). A restarted member only
-	// needs a commit index that covers all configuration changes in its log except the latest. That index is always on
-	// disk: a leader proposes a change only after the previous one has committed, and the commit index is written
-	// together with the new change.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). After a restart, the commit index only
+	// has to cover the second-to-last configuration change in the log. The index on disk always does. A leader proposes
+	// a change only after the previous change has committed, and each change is written together with the commit index.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -581,7 +582,8 @@ func (g *Group) log(m *raftpb.Message) {
 			return
 		}
 		if g.writing == 0 {
-			g.stored(m) // All earlier appends are durable.
+			// No log write is in progress, so all earlier appends are durable. Deliver m's responses at once.
+			g.stored(m)
 			return
 		}
 	}
@@ -592,7 +594,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		// If the write succeeds, its callback g.written decrements g.writing again.
+		// Count the write as in progress. If it succeeds, its callback (g.written) decrements the count.
 		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
@@ -602,8 +604,8 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds a commit index whose write was deferred (g.unwritten) to m, a request to append to the log. It does so
-// only if m has entries and no raft HardState of its own.
+// addCommit lets the log append m also write the deferred commit index (g.unwritten). It leaves m unchanged if m has
+// no entries, or already carries a raft HardState.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:

@@ -30,15 +30,17 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response tells raft that a set of committed entries is applied. If the set takes several batches, response is nil
-	// in all but the last.
+	// response is the message that tells raft that its committed entries are applied. If applying these entries takes
+	// several batches, only the last batch's note has a response.
 	response *raftpb.Message
-	// epoch is the epoch of the applied entries that this member proposed and still had in its [inflightQueue].
+	// epoch is the epoch in which this member proposed the applied entries. It refers only to the entries counted in
+	// appliedNote.own.
 	epoch uint64
-	// own counts the applied entries that this member proposed and still had in its [inflightQueue].
+	// own counts the batch's entries that this member proposed. An entry counts only if it was still in the
+	// [inflightQueue] when it was applied.
 	own int
-	// evaluated counts the entries that are counted in appliedNote.own and came from this member's evaluator. An entry
-	// that was split into several raft entries counts once, in the batch that has the last of them.
+	// evaluated is like appliedNote.own, but counts only the entries that came from this member's evaluator. An entry
+	// that was split into pieces counts once, in the batch that applies its last piece.
 	evaluated int
 	// calls holds the callbacks of the applied entries that this member proposed. The group's loop runs them if
 	// appliedNote.epoch is still the current epoch.
@@ -46,8 +48,8 @@ type appliedNote struct {
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
 	// sequencer's epoch. After it, the group drops entries of earlier epochs.
 	fence uint64
-	// completed is the ID of the last multi-group change that the group had completed before the fence in
-	// appliedNote.fence.
+	// completed is the ID of the group's last completed multi-group change, as of the batch's last fence entry. It is 0
+	// if the batch has no fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -61,7 +63,8 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued counts the requests that await evaluation, whether in the inbox or already taken by the loop.
+	// queued is the number of requests that await evaluation. It includes those that the group's loop has already taken
+	// from the inbox.
 	queued atomic.Int64
 	// reading counts the reads that wait for raft to confirm the leadership, whether in the inbox or already taken by
 	// the loop.

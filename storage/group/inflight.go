@@ -8,8 +8,8 @@ type inflightQueue struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []inflightEntry
 	bytes   int
-	// fed is the number of entries proposed to raft, so entries[fed:] have yet to be proposed. [inflightQueue.rewind]
-	// resets it to 0.
+	// fed is the index in inflightQueue.entries of the first entry that has not been proposed to raft yet.
+	// [inflightQueue.rewind] resets fed to 0.
 	fed int
 	// fedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
 	fedBytes int
@@ -89,7 +89,8 @@ func (q *inflightQueue) wait(ps []*Proposal) bool {
 	return true
 }
 
-// take removes and returns the oldest entry in flight, if its fields epoch, number and piece equal the arguments.
+// take removes and returns the oldest entry in flight. If the arguments do not identify that entry, take removes
+// nothing and returns false.
 func (q *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -111,11 +112,10 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo is called after a snapshot is restored. If the snapshot already contains the oldest entry in flight,
-// takeUpTo removes that entry from the queue and returns it.
+// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot already contains that entry.
 //
-// The snapshot contains the given epoch's entries up to and including the given entry number. If the next entry was
-// split into pieces, the snapshot also contains the first stagedPieces of them.
+// The arguments describe the snapshot. epoch and number identify its last complete entry. stagedPieces is how many
+// pieces of the following entry it contains.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 // transfer, raft drops all proposals until the target has caught up or an election timeout has passed.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a member waits before it campaigns, if it lags in other groups (see
-// Config.Behind). It cannot wait forever, because it may be the only member that can win.
+// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns (see Config.Behind). The wait
+// lets a more up-to-date member win. It is limited, because the lagging member may be the only one that can win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether a replica has nearly caught up with this leader's log, and so could take over soon.

@@ -17,7 +17,7 @@ import (
 // entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
-// sizeStep is how often a Log records its cumulative size in Log.sizes: about once per sizeStep bytes of entries.
+// sizeStep is the approximate number of bytes that a Log appends between two records in Log.sizes.
 const sizeStep = 1 << 20
 
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
@@ -60,11 +60,11 @@ type Log struct {
 	// tail caches the newest entries. It ends at index last.
 	tail     []*raftpb.Entry
 	tailSize int
-	// alone is set if there is no other replica, so applied entries need not be cached.
+	// alone is set if the group has no other replica. The log then does not keep applied entries in its cache.
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes records the value of Log.bytes at some log indexes, in index order. The records are about sizeStep bytes
+	// sizes holds samples of Log.bytes, each with its log index, in index order. The samples are about sizeStep bytes
 	// apart.
 	//
 	// Invariant: sizes[0].index <= truncated.
@@ -84,8 +84,8 @@ type Log struct {
 	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable, if set, is called when reading the log at index fails. It returns the error to pass to raft. Set it
-	// before raft reads the log.
+	// unreadable is an optional callback for a failed read of the log at index. It returns the error to pass to raft.
+	// The field must be set before raft reads the log.
 	unreadable func(index uint64, err error) error
 }
 
@@ -129,8 +129,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// The hard state's term must be at least the term of the entry that precedes the log's first entry. Raise it here,
-	// because raft assumes that this term is already stored, and never asks to write it.
+	// The log begins after the entry stored.Begins. Raise the hard state's term to that entry's term, if it is lower.
+	// Raft assumes that the higher term is already stored, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -189,10 +189,12 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that is known to be committed, which is at least the given index. It infers
-// the result from the log's entries, because older releases did not write the commit index together with the entries.
+// knownCommitted takes a committed index, and returns the highest index that the log's entries prove to be committed.
+// The result is never lower than the argument.
 //
-// REQUIRES: the given index is committed.
+// The stored commit index can be too low, because older releases did not write it together with the entries.
+//
+// REQUIRES: index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -355,8 +357,8 @@ func (l *Log) Truncate(index uint64) error {
 	if l.hasRaftApplied && index <= l.last {
 		index = min(index, l.raftApplied)
 	}
-	// index can exceed l.last if the state has ingested a snapshot, but the log has not yet been reset to the
-	// snapshot's index.
+	// The case index > l.last occurs while a snapshot is installed: the state database has ingested the snapshot, but
+	// the log has not yet been reset to the snapshot's index.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -433,10 +435,11 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each one to the callback, until the
-// callback returns true. If any entry of the range is not cached, it passes none.
+// tailEntries reads the entries in [lo, hi) from the in-memory cache, which holds the end of the log.
 //
-// It returns the index of the first cached entry in the range, or hi if there is none.
+// If the whole range is cached, tailEntries passes each entry to the callback until the callback returns true, and
+// returns lo. Otherwise it reads nothing, and returns the index at which the cached part of the range begins. That
+// index is hi if no part is cached.
 func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

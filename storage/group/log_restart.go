@@ -49,8 +49,9 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not bootstrapped
-	// now, the replica has lost its log, including its vote. Do not hide that loss by starting a new log.
+	// The replica has received a snapshot, and always bootstraps its log before that (see BeginEmpty). So a log that is
+	// not bootstrapped means that the replica has lost its log, including its vote. Do not hide that loss by starting a
+	// new log.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start reports the damage.
 	}
@@ -114,8 +115,8 @@ func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. The result has only metadata. The group's database rows are sent outside raft, and
-// may be newer than this metadata.
+// Snapshot implements raft.Storage. It returns only the snapshot's metadata. The snapshot's data, which is the group's
+// database rows, is sent outside raft and may be newer than the metadata.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source

@@ -43,7 +43,8 @@ type appendRequest struct {
 	done func(*raftpb.Message)
 }
 
-// NewLogWriter starts a writer. seconds, if not nil, observes the duration of each synced write.
+// NewLogWriter starts a LogWriter. It reports the duration of each synced write to the given observer, which may be
+// nil.
 func NewLogWriter(logs Logs, clk clock.Clock, seconds prometheus.Observer) *LogWriter {
 	w := &LogWriter{logs: logs, clock: clk, seconds: seconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
 	go w.run()
@@ -74,7 +75,8 @@ func (w *LogWriter) signal() {
 	}
 }
 
-// submit queues a message. The messages of one log are written and completed in order.
+// submit queues a request to write a raft message to a log. Requests for the same log are written in order, and their
+// callbacks run in that order.
 func (w *LogWriter) submit(r appendRequest) {
 	w.mu.Lock()
 	w.queue = append(w.queue, r)

@@ -6,12 +6,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// counts holds the values of the metrics. They are updated per batch where possible, and read at
-// scrape time.
+// counts holds the counters behind a group's metrics. Where possible, a counter is updated once for a whole batch of
+// requests. The counters are read when the metrics are scraped.
 type counts struct {
 	// evaluated counts the requests evaluated here.
 	evaluated atomic.Int64
-	// committed counts the requests whose entries were applied.
+	// committed is the number of requests that were evaluated here, and have been committed and applied.
 	committed atomic.Int64
 	// lost counts the requests that were in flight when this member's epoch as sequencer ended. Their outcome is
 	// unknown.
@@ -21,8 +21,8 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked keeps increasing while the group's loop evaluates a slow request, which shows that the loop is not stuck.
-	// It counts the calls of yieldToRaft.
+	// worked counts the calls of yieldToRaft. The count keeps rising during a slow evaluation, which shows that the
+	// group's loop is not stuck.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.

@@ -11,7 +11,8 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the minimum size of an entry that is proposed to raft as a short placeholder, to avoid a copy.
+	// worthLending is the entry size at which Group.proposeToRaft starts to propose a placeholder instead of the
+	// entry's data. The placeholder saves raft from copying the data.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. No real entry begins with this byte. The rest of the placeholder
 	// is an index into Group.lent, which holds the entry's real data.
@@ -39,7 +40,8 @@ func (g *Group) proposeToRaft(data []byte) error {
 	return err
 }
 
-// isPlaceholder reports whether e holds an index into Group.lent in place of its data (see [Group.proposeToRaft]).
+// isPlaceholder reports whether e is a placeholder: an entry that holds only a reference to its real data, which is in
+// Group.lent. See [Group.proposeToRaft].
 func isPlaceholder(e *raftpb.Entry) bool {
 	d := e.GetData()
 	return len(d) == lentBytes && d[0] == lentFormat
@@ -55,9 +57,9 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// Outgoing messages can hold placeholders that are not in rd.Entries. This happens if a newer leader has
-	// overwritten an entry after raft put it in a message. The receiver may still accept that entry, so it needs the
-	// real data.
+	// Restore the real data in outgoing messages too, because they can hold entries that are not in rd.Entries. This
+	// happens if a newer leader has overwritten an entry after raft put it in a message. The receiver may still accept
+	// that entry.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries()) // Usually the same entries as rd.Entries.
@@ -67,8 +69,10 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	g.lent, g.lentSize = g.lent[:0], 0
 }
 
-// resolvePlaceholdersIn restores the real data of entries that were proposed as short placeholders to avoid a copy.
-// It skips placeholders from terms other than g.lentTerm: an older release may have left them in the log.
+// resolvePlaceholdersIn replaces each placeholder in entries with the entry's real data (see [Group.proposeToRaft]).
+//
+// g.lent has the real data only for the term g.lentTerm, so placeholders from other terms are skipped. An older release
+// may have left such placeholders in the log.
 func (g *Group) resolvePlaceholdersIn(entries []*raftpb.Entry) {
 	for _, e := range entries {
 		if isPlaceholder(e) && e.GetTerm() == g.lentTerm {

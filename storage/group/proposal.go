@@ -139,8 +139,9 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow wakes the caller of each proposal in ps that has no listener. It appends the other proposals to
-// toNotify and returns the extended slice. The caller of finishNow must pass that slice to notify.
+// finishNow finishes the proposals in ps that have no listener, by closing their done channels. It appends the
+// proposals that have a listener to toNotify, and returns the extended slice. The caller must pass that slice to
+// notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

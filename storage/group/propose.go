@@ -21,7 +21,8 @@ type seqState struct {
 	number uint64
 	// hold is the callback that was passed to [Group.Hold]. The loop calls it once no log entries are in flight.
 	hold func()
-	// held is set while [Group.Hold] has paused evaluation: from the call of Hold's callback until Release.
+	// held is set while [Group.Hold] has paused evaluation. The loop sets it just before calling Hold's callback, and
+	// [Group.Release] clears it.
 	held bool
 	// queueFirst lets queued requests run before the next [Group.Hold] pauses evaluation, so that a series of holds
 	// cannot starve them. [Group.Release] sets it.
@@ -39,8 +40,8 @@ type seqState struct {
 	dropped bool
 }
 
-// Fence proposes the first entry of a new epoch, with this member as the sequencer. Observer.Fenced is called when this
-// entry, the fence, is applied.
+// Fence proposes a fence: the entry that starts a new epoch, with this member as the sequencer. Observer.Fenced is
+// called when the fence is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -155,10 +156,12 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if this empty entry was appended in a term other than appliedTerm. A new leader's commit index
-			// can be out of date until it commits an entry of its own term. So the members may have stored a commit
-			// index that is too low. This cannot happen in appliedTerm, because an entry of that term was already
-			// applied.
+			// Try again if the raft term has changed, because the members may then have stored a commit index that is
+			// too low. A new leader's commit index can be out of date until the leader commits an entry of its own
+			// term.
+			//
+			// If the term is still appliedTerm, the leader had already committed such an entry: the last one applied
+			// here.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -170,7 +173,7 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 
 func (g *Group) proposeFence() {
 	e := entry{kind: KindFence, epoch: g.seq.epoch}
-	// If raft drops the fence, the entry that starts the epoch, Group.tick proposes it again.
+	// Ignore the error. If raft drops this proposal, Group.tick proposes the fence again.
 	_ = g.rn.Propose(e.encode())
 }
 
@@ -189,7 +192,7 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending passes to raft, in order, the entries in flight that are not proposed yet.
+// proposePending proposes the entries in flight that raft has not received yet, in order.
 //
 // A large entry is proposed in pieces (see pieces.go). proposePending may stop partway through such an entry, so that
 // the unapplied pieces stay within maxFedBytes.
@@ -234,7 +237,7 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the entries in flight on a replica that is not the raft leader, and so forwards its entries.
+	// maxForwarded limits the entries in flight while this replica is not the raft leader and must forward them.
 	// A leader needs no such limit, because it evaluates nothing until its previous log append has finished (see
 	// canEvaluate).
 	maxForwarded   = 4
@@ -295,8 +298,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is a request size in bytes. If an entry holds only one request of at least this size, evaluateEntry does
-// not preallocate the entry's whole buffer.
+// largeRequest is the size in bytes from which a request counts as large. evaluateEntry does not preallocate the whole
+// buffer for an entry that consists of a single large request.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -419,7 +422,8 @@ func (u *unconfirmed) fail(err error) {
 	}
 }
 
-// answerApplied answers ps, which are requests that changed nothing, once all log entries now in flight are applied.
+// answerApplied answers the requests in ps as soon as all log entries that are now in flight are applied. It does not
+// block. It is for requests that changed nothing.
 func (g *Group) answerApplied(ps []*Proposal) {
 	if len(ps) == 0 || g.applier.flight.wait(ps) {
 		return

@@ -24,7 +24,7 @@ type readQueue struct {
 	asked []*read
 	// number identifies the current round of heartbeats, which confirms leadership for a batch of reads.
 	number uint64
-	// ticks counts the ticks since the current round's request was last sent.
+	// ticks is the number of raft ticks since the pending ReadIndex request was last sent.
 	ticks int
 }
 
@@ -45,8 +45,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Start a new round only if none is in progress. Otherwise repeat the current round's ReadIndex request, with the
-	// same number and the same reads. A late answer to the earlier request then still confirms those reads.
+	// If a ReadIndex request is still unanswered, repeat it with the same q.number and for the same reads. A late
+	// answer to the first attempt then still confirms those reads. Otherwise make a new request for the waiting reads.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -21,7 +21,7 @@ type Rows interface {
 
 // Incoming is a raft snapshot received from another member.
 type Incoming struct {
-	// Message is the MsgSnap. Its metadata describes Rows.
+	// Message is raft's MsgSnap. Its metadata describes the received state, which is in Incoming.Rows.
 	Message *raftpb.Message
 	Rows    Rows
 }
@@ -41,7 +41,7 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 // on the group's loop.
 func (g *Group) handleReadError(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
-		// This replica has not applied the entry at index yet, and cannot continue without it.
+		// The error is fatal, because this replica has yet to apply the unreadable entry.
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
@@ -165,7 +165,8 @@ func (g *Group) restored(m *raftpb.Message) {
 		// Stop at the next message with a snapshot. Later messages must wait for it, because raft requires log writes
 		// to be done in order.
 		if next.Snapshot != nil {
-			return // This function runs again for next, once that snapshot is restored.
+			// Group.restored is called again once next.Snapshot is restored, and then resumes the deferred appends.
+			return
 		}
 		g.log(next)
 	}
@@ -223,8 +224,8 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 		// This makes the raft leader send the member only one message at a time.
 		g.rn.ReportUnreachable(member)
 		if g.rn.BasicStatus().LeadTransferee == member {
-			// Abort the transfer, because raft drops proposals while it lasts. A leader aborts by transferring to
-			// itself.
+			// Abort the leadership transfer, because raft drops proposals during a transfer. A leader aborts a transfer
+			// by transferring leadership to itself.
 			g.rn.TransferLeader(g.cfg.Replica)
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {

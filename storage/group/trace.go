@@ -9,8 +9,8 @@ func mark(ps []*Proposal, s tracing.Step) {
 	}
 }
 
-// noteTraced marks the trace of each traced request as proposed. It saves the traces in g.unlogged, so that
-// [Group.logged] can mark them again once their entries are durable.
+// noteTraced records the step tracing.Proposed for each traced request. It saves the traces in g.unlogged, so that
+// [Group.logged] can record tracing.Logged once the requests' entries are durable.
 func (g *Group) noteTraced(ps []*Proposal) {
 	for _, p := range ps {
 		if p.trace != nil {
@@ -26,8 +26,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// On a leader, all requests proposed so far are now durable, because a leader has only one append in progress at a
-	// time. A follower has only forwarded its entries to the leader, so it does not mark their traces.
+	// Only a leader marks the requests as logged. It has one log append in progress at a time, so all requests proposed
+	// so far are now durable. A follower has merely forwarded its requests to the leader.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

@@ -60,7 +60,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 	return mvcc.GroupID(binary.BigEndian.Uint16(key[1:])), i, nil
 }
 
-// intervals holds the sorted intervals of each group. It is copied on write.
+// intervals holds, for each group, the sorted revision ranges that the history covers. It is copied on write.
 type intervals map[mvcc.GroupID][]Interval
 
 // readIntervals reads, for each group, the intervals of revisions whose replaced versions were copied to the history.
@@ -74,8 +74,8 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover merges the interval more into have, the sorted revision intervals of group g, and returns the new list. Each
-// interval is stored as a row, and cover updates these rows in batch.
+// cover merges a new interval of revisions into the sorted intervals of group g, and returns the resulting list. Each
+// interval is stored as a row, so cover also adds the row updates to the given batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

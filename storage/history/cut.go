@@ -14,16 +14,16 @@ import (
 )
 
 // The history normally frees space by deleting a whole slot (a ten-minute period), which is cheap. But after a burst of
-// writes, one slot can hold much of the history. Such a slot is "cut" instead: it loses only the versions that were
-// replaced up to some revision.
+// writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a revision, and
+// deletes only the slot's versions that were overwritten or deleted by that revision or an earlier one.
 
-// isLarge reports whether a slot of n bytes holds too much of the history to be deleted whole. limit is the history's
-// size limit.
+// isLarge reports whether a [slot] (ten minutes of history) of n bytes is too large to delete at once. The limit is the
+// history's maximum size.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
-// cutTarget returns the size to shrink the history to when it exceeds limit. The target is well below limit, so that a
-// [cut] (the partial deletion of a time slot) is rarely needed. Cuts are expensive, because they rewrite the slot's
-// remaining versions.
+// cutTarget returns the size to which a [cut] shrinks the history after it has exceeded limit. A cut deletes part of a
+// time slot and rewrites the remaining versions, which is expensive. So the target is well below limit, to make cuts
+// rare.
 func cutTarget(limit int64) int64 { return limit - limit/4 }
 
 // cut describes the deletion of the oldest versions in a [slot], a ten-minute period of the history. It is used for a
@@ -33,12 +33,13 @@ type cut struct {
 	// class selects the versions to delete by their [class], a set of keys with the same limits. -1 selects all
 	// classes.
 	class int
-	// keep is roughly how many bytes on disk remain in cut.slot after the deletion. It counts only the keys that
-	// cut.class selects.
+	// keep is the approximate size on disk, in bytes, to which the deletion shrinks the selected versions. The fields
+	// slot and class select these versions by time and by key.
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that hold the versions that c.class selects in the time slot c.slot.
+// bounds returns the ranges of Pebble keys that the cut applies to. They cover the versions of class c.class in the
+// time slot c.slot.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.pieces {
 		if c.class >= 0 && p.class != c.class {
@@ -54,8 +55,9 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions in c.slot, a ten-minute period of the history. It returns false without an error if
-// it has to skip the deletion, for example because the disk is too full to rewrite the remaining versions.
+// cut deletes the oldest versions in c.slot, a ten-minute period of the history. The deletion rewrites the remaining
+// versions, so it needs free disk space. If cut has to skip the deletion, for example for lack of space, it returns
+// false and no error.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
@@ -110,8 +112,8 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history may be incomplete because of the deletion c. Versions that were replaced at or
-// before rev may be missing.
+// noteCut records that a [cut], the partial deletion of a time slot, leaves the history incomplete. Versions that were
+// replaced at or before rev may be missing.
 // REQUIRES: revTime is at or after the time of rev.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
@@ -204,8 +206,9 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do. If the history's database fails, st.do can return while its callback still
-		// runs. findReplacing reads the member's state, which must not be used after forEachRow has returned.
+		// Call findReplacing outside st.do. findReplacing reads the member's state, so it must finish before forEachRow
+		// returns. st.do does not guarantee that: if the history's database fails, st.do can return while its callback
+		// still runs.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -224,8 +227,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows reads a batch of stored versions from the engine keys in [lower, upper). It also returns the key at which the
-// next batch starts, or nil if no versions remain. It sets replacedRow.replacedBy only for tombstones.
+// rows reads up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at which to
+// continue, or nil if no versions remain. In the returned rows, the field replacedBy is set only for tombstones.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -251,8 +254,8 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets each row's replacedBy to the revision that replaced its version, or to an upper bound on that
-// revision. prev is the row that precedes rows[0].
+// findReplacing sets each row's replacedBy to the revision that replaced the row's version. If the exact revision
+// cannot be found, it uses an upper bound. prev is the row that precedes rows[0].
 func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
@@ -326,14 +329,14 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the bytes of versions, by the revision at which each version was replaced. When the histogram
-// has more than maxBuckets buckets, the bucket width doubles.
+// sizes is a histogram of the space that versions take. Each version's bytes count toward the revision that replaced
+// the version. The bucket width doubles when there are more than maxBuckets buckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions. It includes those that the histogram omits because the revision that replaced
-	// them is unknown.
+	// total is the size of all versions, including those that are in no bucket. A version is in no bucket if it is
+	// unknown when it was replaced.
 	total int64
-	// maxRev is the greatest revision that sizes.add has counted in a bucket.
+	// maxRev is the greatest revision in the histogram.
 	maxRev int64
 	shift  int
 }
@@ -343,7 +346,7 @@ const maxBuckets = 1 << 14
 func (s *sizes) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
-		return // The version belongs in no bucket, because it is unknown when it was replaced.
+		return // The revision that replaced this version is unknown, so leave the version out of the histogram.
 	}
 	s.maxRev = max(s.maxRev, rev)
 	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {
@@ -357,9 +360,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision up to which to delete in order to free at least the given fraction of the bytes. The
-// deletion covers the versions that were replaced at or before that revision. cutRevision returns 0 if no known
-// revision frees enough, or if no version would remain.
+// cutRevision returns a cutoff revision. Deleting the versions that were replaced at or before the cutoff frees at
+// least the given fraction of the bytes. cutRevision returns 0 if no known revision frees enough, or if no version
+// would remain.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

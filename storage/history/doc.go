@@ -45,7 +45,8 @@
 // # Invariants
 //
 //  1. If the history is turned on for a key, each version of the key is durable in the history before a scrub
-//     deletes it. If a version cannot be stored, Store.Covered omits the revision that replaced that version.
+//     deletes it. The exception is a version that the history fails to store. Store.Covered then shows a gap at the
+//     revision that replaced the lost version.
 //  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
 //     history or in the state.
 //  3. If scrubs pass the same version to the history twice, the same row is written both times.

@@ -85,8 +85,9 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Veri
 	return v, err
 }
 
-// verifyTables reports rows whose first byte names no known table (see doc.go), and intervals of revisions in
-// tableCoverage that overlap or are adjacent.
+// verifyTables reports two kinds of damage:
+//   - The first byte of a row's key names no known table (see doc.go).
+//   - Two revision intervals in tableCoverage overlap or are adjacent.
 func (st *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := st.db.NewIter(nil)
 	if err != nil {

@@ -27,13 +27,13 @@ type keeper struct {
 	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
 	// replaced at a revision in (from, to].
 	from, to int64
-	// covered lists the intervals of revisions for which [mvcc.Store.Scrub] has already copied the replaced versions to
-	// the history.
+	// covered lists the revision intervals that the history already covers. The history covers a revision if it has the
+	// versions that were overwritten or deleted at that revision.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the last revision for which the history may be incomplete. A version that was replaced at or
-	// before this revision may have been deleted without being copied to the history.
+	// lastMissing is the revision up to which the history may be incomplete. The history may lack versions that were
+	// overwritten or deleted at or before this revision.
 	lastMissing int64
 	// slot is the ten-minute period of the history in which the current batch of versions is stored (see [slotSpan]).
 	slot slot
@@ -55,9 +55,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// Versions that were replaced at or before revision k.store.Scrubbed() may be missing from the history. An
-		// earlier call of [mvcc.Store.Scrub] may have deleted them without copying them, for example while the history
-		// was turned off.
+		// Earlier scrubs may have deleted compacted versions without copying them to the history, for example while the
+		// history was turned off. So assume that the history is incomplete up to the last scrubbed revision.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)
@@ -74,9 +73,10 @@ func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxS
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It keeps each batch within one [slot], a ten-minute period of the history.
+// BatchEnd implements mvcc.Keeper. It ends a batch of compacted versions where their [slot] ends. A slot is a
+// ten-minute period of the history.
 //
-// The versions of a batch arrive in key order, but the history sorts them by slot first. A batch that spanned two slots
+// The history is sorted by slot and then by key, but a batch is sorted only by key. So a batch that spanned two slots
 // would be out of order.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
@@ -86,10 +86,11 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has had no write since the cluster began to record revision times, as can happen after a
-			// restore. The versions' times are unknown, so store them in the current ten-minute [slot]. They may belong
-			// in an earlier slot, but ReadSince still finds them, because it reads all slots from the requested time
-			// onward.
+			// The versions' times are unknown: the group has had no write since the cluster began to record revision
+			// times. This can happen after a restore.
+			//
+			// Store the versions in the current ten-minute [slot], even if they are older. ReadSince still finds them,
+			// because it reads all slots from the requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -164,7 +165,7 @@ func (k *keeper) EndRound(to int64) {
 
 var errNoTimes = errors.New("history: no revision timestamps were recorded, because a member ran an older release")
 
-// checkHasTimes returns errNoTimes unless some group has recorded a time.
+// checkHasTimes returns errNoTimes if no group has recorded a revision timestamp.
 func (st *Store) checkHasTimes() error {
 	for _, s := range st.stores {
 		if first, err := s.Moments(0, 1); err != nil || len(first) > 0 {

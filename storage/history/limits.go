@@ -71,8 +71,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside any Kubernetes resource count as [Other]. If Other has no limits of its own, the lookup yields 0:
-	// the index of the default limits.
+	// Keys outside any Kubernetes resource use the limits of the pseudo-resource [Other]. If none are configured for
+	// it, the map returns 0, which is the index of the default limits.
 	other := c.byName[Other]
 	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {

@@ -17,7 +17,7 @@ import (
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
 // NotKept returns the names of the resources in span for which the history is turned off. It omits
-// [route.EphemeralResources]. The name "*" stands for all resources that have no history limits of their own.
+// [route.EphemeralResources]. In the result, "*" stands for all resources that use the default history limits.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {

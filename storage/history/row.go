@@ -30,8 +30,8 @@ func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Mil
 // begin returns the time at which the ten-minute period s starts.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot] number. The user
-// key or the resource follows the prefix.
+// slotPrefixLen is the length of the prefix of a row's key. The prefix has one byte that identifies the table, and four
+// bytes for the number of the row's time [slot].
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {
@@ -43,8 +43,8 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the engine key that marks the start of key's versions in the ten-minute period s. The result
-// sorts before all versions of key, and after all versions of smaller keys.
+// versionsKey returns the position in the database at which the given key's versions begin, within the ten-minute
+// period s. The position sorts before all of these versions, and after the period's versions of smaller keys.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

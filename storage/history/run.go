@@ -14,7 +14,7 @@ import (
 // run is a set of sstables that are ingested together.
 type run struct {
 	paths []string
-	slots []slot // the ten-minute periods under which the sstables store versions, in order
+	slots []slot // the time slots (ten-minute periods) that the sstables cover, in order
 	usage map[usageKey]*Usage
 }
 
@@ -24,11 +24,13 @@ type runWriter struct {
 	history *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class, piece and resource describe the key of the last version added: its [class], the index of its key range in
-	// classes.pieces, and its Kubernetes resource.
+	// These three fields describe the most recently added key:
+	//   - class is the key's [class].
+	//   - piece is the index of the key's range in classes.pieces.
+	//   - resource is the key's Kubernetes resource.
 	class, piece int
 	resource     []byte
-	// resourceUsage points to the usage counters for the resource of the last version added.
+	// resourceUsage points to the usage counters of runWriter.resource.
 	resourceUsage *Usage
 	// unchecked counts the bytes written since the last check of the disk space.
 	unchecked int
@@ -95,7 +97,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop removes the sstables of r. Call it if they will not be ingested.
+// drop deletes the sstables of a run that will not be ingested.
 func (st *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
@@ -146,7 +148,8 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots adds ten-minute periods to st.present. It is called before their versions are ingested.
+// addSlots adds to the list of slots (ten-minute periods) that may hold versions. Call it before ingesting
+// versions into these slots.
 func (st *Store) addSlots(more []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -32,8 +32,9 @@ type Config struct {
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the member has applied every change. After a crash, the history can be
-	// ahead of that revision until the raft log is replayed. Closed may be nil if the history is never ahead.
+	// Closed returns the revision up to which the member has applied every change. After a crash, the history can hold
+	// newer revisions until the raft log is replayed. Their times are unknown until then, so the history postpones
+	// deleting them. If Closed is nil, all revisions count as applied.
 	Closed func() int64
 }
 
@@ -78,11 +79,12 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered lists, for each group, the intervals of revisions for which every replaced version was copied to the
-	// history (see coverage.go). Trimming may have deleted some of those versions since; Store.forgotten records that.
+	// covered holds each group's covered intervals of revisions (see coverage.go). Every version that was replaced in
+	// such an interval has been copied to the history. Trimming may have deleted some of them later (see
+	// Store.forgotten).
 	covered intervals
-	// forgotten records how far each [class] of keys has been trimmed, by class name. Versions from before the recorded
-	// time may be missing (see trim.go). The map includes classes that no longer exist.
+	// The map forgotten holds a cutoff time for each [class] of keys, by class name. Trimming may have deleted versions
+	// from before that time (see trim.go). The map includes classes that no longer exist.
 	forgotten map[string]time.Time
 	// present lists the ten-minute periods (see [slot]) that may hold versions, oldest first. It is copied on write.
 	present []slot
@@ -100,8 +102,8 @@ type Store struct {
 // ErrFailed means that the history's database has failed. It stays unusable until the member restarts.
 var ErrFailed = errors.New("the history is unavailable until the member restarts, because its database has failed")
 
-// Open opens a history, or creates an empty one. If the history is damaged, Open appends ".damaged" to the name
-// of its directory and creates a new one.
+// Open opens a history, or creates an empty one. If the history is damaged, Open renames its directory to <dir>.damaged
+// and starts an empty history.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
@@ -204,8 +206,7 @@ func (st *Store) Run(ctx context.Context) {
 // are unknown until the member has replayed its log.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
-// behindRetryDelay is how long to wait before retrying Trim if the member must first replay more of its log
-// ([errBehind]).
+// behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
 const behindRetryDelay = 100 * time.Millisecond
 
 // tryTrim calls Trim. It returns false if the member must first replay more of its log ([errBehind]). The caller must
@@ -221,8 +222,10 @@ func (st *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a scrub
-// ([mvcc.Store.Scrub]), which adds versions to the history. So the history never grows far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit.
+//
+// The history grows while [mvcc.Store.Scrub] moves compacted versions into it. MakeRoom is called between the steps of
+// Scrub, so the history never grows far beyond the limit.
 func (st *Store) MakeRoom(ctx context.Context) {
 	if !st.grown.Swap(false) {
 		return
@@ -260,8 +263,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns, in order, the intervals of g's revisions for which every replaced version was copied to the history.
-// Some of those versions may have been trimmed since.
+// Covered returns, in order, the revision intervals that the history covers for group g. An interval is covered if
+// all versions that were replaced in it were copied to the history. Some of those versions may have been trimmed since.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -24,8 +24,8 @@ import (
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
 const retentionMargin = time.Minute
 
-// readForgotten loads st.forgotten from tableForgotten. Each row holds the time before which a [class] of keys may lack
-// versions.
+// readForgotten loads st.forgotten from tableForgotten. That table holds a time for each [class] of keys. Versions from
+// before that time may be missing from the history.
 func (st *Store) readForgotten() error {
 	return each(st.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
@@ -116,20 +116,22 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes old versions, one whole time [slot] at a time. If only part of a slot must be deleted, trim stops and
-// returns that part as a [cut]. The caller must then delete it.
+// trim deletes old versions from the history, one ten-minute [slot] at a time. If a slot needs only a partial deletion,
+// trim stops and returns a [cut] that describes the deletion. The caller must carry it out.
 //
-// If skipCut is set, trim returns no cut for the first such slot. It deletes the whole slot, and continues.
+// If skipCut is set, trim widens the first partial deletion to the whole slot, and continues.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := st.cfg.Clock.Now()
-	// firstKept[i] is the first ten-minute period to keep for the keys of st.classes.all[i].
+	// Each element of st.classes.all is a set of keys with the same retention limits. firstKept[i] is the oldest
+	// ten-minute period to keep for set i.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		firstKept[i] = slots[len(slots)-1] + 1 // By default, keep nothing: start after the newest time slot.
+		// By default, keep nothing: the first slot to keep lies after the newest one.
+		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
 		}
@@ -179,9 +181,9 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten applies the size limit maxBytes to one [class] of keys. Versions are stored in slots of ten minutes each.
-// shorten advances firstKept[class], the oldest slot to keep, until the remaining versions fit. If only a part of that
-// slot fits, shorten may return a [cut], which describes the part to delete.
+// shorten applies the size limit maxBytes to one [class] of keys. The history stores versions in ten-minute slots, and
+// firstKept[class] is the oldest slot to keep. shorten advances firstKept[class] until the remaining versions fit. It
+// may keep the oldest slot only in part, and then returns a [cut] that describes the part to delete.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -209,7 +211,7 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 	return nil, nil
 }
 
-// pieceBounds returns the range of Pebble keys under which time slot s stores one [piece], a range of user keys.
+// pieceBounds returns the Pebble key range for one [piece] within the time slot s. A piece is a range of user keys.
 func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(st.classes.pieces[piece].start))
 	if piece+1 < len(st.classes.pieces) {
@@ -219,14 +221,14 @@ func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the expired versions in the given time slots. Each [class] of keys has its own cutoff: its versions
-// have expired in all slots before firstKept[class].
+// forget deletes the expired versions in the given time slots. firstKept has one element for each [class] of keys: the
+// oldest slot in which the versions of those keys are kept.
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// The versions of several adjacent key ranges may have expired in this time slot. Delete such ranges together.
+		// Delete the expired key ranges of this time slot. Merge adjacent ranges into one deletion.
 		for from := 0; from < len(st.classes.pieces); from++ {
 			to := from
 			for to < len(st.classes.pieces) && s < firstKept[st.classes.pieces[to].class] {
@@ -267,9 +269,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing records that the history may be incomplete before the given time. It does so for each [class] (keys with
-// the same limits) that match accepts. It also deletes the [Usage] statistics of these classes for the time slot s, up
-// to revision rev.
+// noteMissing records that the history may be incomplete before the given time. It also deletes the [Usage] statistics
+// of the time slot s, up to revision rev. Both steps apply only to a [class] of keys for which match(class) is true.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -278,7 +279,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// If a resource no longer has its own limits, the lookup yields 0: the [class] of keys with the default limits.
+		// A resource that no longer has its own history limits is missing from byName. It gets [class] 0, which has the
+		// default limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -304,8 +306,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. It deletes a resource's
-// rows only if match returns true for the resource's [class], the set of keys with the same limits.
+// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. It skips a resource if
+// match returns false for the resource's [class]. A class is a set of keys with the same retention and size limit.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

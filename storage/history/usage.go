@@ -61,8 +61,10 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds to u the counts that are already stored in the usage row at key, if any. The row exists if an earlier
-// round of [mvcc.Store.Scrub] ended at the same revision, which can happen after this member has received a snapshot.
+// addWritten reads the usage row at key, and adds its counts to u. It does nothing if there is no such row.
+//
+// The row exists if an earlier round of [mvcc.Store.Scrub] ended at the same revision as the current round. That can
+// happen after this member has received a snapshot.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -76,8 +78,8 @@ func (st *Store) addWritten(key []byte, u *Usage) error {
 	return errors.Join(err, closer.Close())
 }
 
-// Usage returns the usage of each resource, and the total size on disk. The map is keyed by the resource's path below
-// the prefix. Keys outside any Kubernetes resource count under "".
+// Usage returns the usage of each Kubernetes resource, and the history's total size on disk. The map key is the
+// resource's path below --etcd-prefix, such as "pods". Keys that belong to no resource are counted under "".
 func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {

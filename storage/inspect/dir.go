@@ -244,8 +244,8 @@ func (d *Dir) Incomplete() (names []string, err error) {
 			case completed < decided && slices.Contains(parts, g.ID):
 				names = append(names, g.Name)
 			case completed > decided && !slices.Contains(names, groups[0].Name):
-				// Group g has applied its part of a multi-group change, but the core group has not applied the decision
-				// for that change. So report the core group.
+				// The core group is behind group g: g has applied its part of a multi-group change, but core has not
+				// applied the entry that commits the change.
 				names = append(names, groups[0].Name)
 			}
 		}

@@ -34,8 +34,8 @@ type Verified struct {
 	Unfinished bool
 }
 
-// Verify checks all logs and the state. It passes each problem to report, and each group's result to onGroup. It
-// returns an error only if ctx is done, or if it is not allowed to read a file.
+// Verify checks all logs and the state. It calls report for each problem, and onGroup with each group's result. It
+// returns an error only if the process lacks permission to read a file, or if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Verified)) error {
 	if err := d.dir.CheckReadable(); err != nil {
 		return err

@@ -2,18 +2,23 @@
 // whichever groups own them. storage/route determines which group owns a key, and storage/mvcc keeps the state of each
 // group.
 //
-// A [Space] does not choose revisions. The caller must choose one that this member has fully applied in all groups that
-// the read touches. This is either the member's closed revision, up to which it has applied the changes of all groups,
-// or a revision given by the sequencer (docs/protocol.md, 5). The evaluation of a request may also read a group's
-// newest state, but only while no other request can change that group (see group.Group.Hold).
+// The caller of a [Space] chooses the revision of each read. This member must have fully applied that revision in all
+// groups that the read touches. There are two sources of such a revision:
+//
+//   - the member's closed revision, up to which it has applied the changes of all groups
+//   - a revision given by the sequencer (docs/protocol.md, 5)
+//
+// The evaluation of a request may also read a group's newest state, but only while no other request can change that
+// group (see group.Group.Hold).
 //
 // # Invariants
 //
 //  1. The result of a read does not depend on which groups own its keys. A single store with the rows
 //     of all groups would give the same result.
 //  2. A compaction takes effect in all groups at once. Space.Compacted is raised before any store is
-//     compacted, and every read checks Space.Compacted before it reads a store. So once a read at
-//     revision r is refused, or Compacted has returned a revision above r, every group refuses r.
+//     compacted, and every read checks Space.Compacted before it reads a store. So once one read at
+//     revision r has been refused, all later reads at r are refused, in every group. The same holds
+//     once Space.Compacted has returned a revision above r.
 //  3. An accepted read finds every row that it needs, because the store checks the compacted revision
 //     again after it has opened its read view.
 //

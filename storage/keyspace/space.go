@@ -194,8 +194,8 @@ func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 	return keys, nil
 }
 
-// Changes calls fn for every change in span in the main revisions [from, to], in revision order. The events have no
-// PrevKv.
+// Changes calls fn for every change to a key in span, in revision order. It covers the main revisions [from, to]. The
+// events have no PrevKv.
 //
 // Changes stops at fn's first error and returns it. If from < s.Compacted(), Changes returns mvcc.ErrCompacted without
 // calling fn.

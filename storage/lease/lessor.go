@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond matches etcd, which can revoke 1000 leases per second. After a leader change, etcd
-	// spreads the expiries out to 750 per second, to leave room for leases that expire normally.
+	// defaultMaxExpiriesPerSecond is the rate to which etcd spreads out lease expiries after a leader change. etcd can
+	// revoke 1000 leases per second, so this rate leaves room for leases that expire normally.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -109,7 +109,8 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due is the lease's due time in each queue. due[byExpiry] is valid even while the lease is in no queue.
+	// due holds the times of the lease's expiry and of its next checkpoint, indexed by queue. The expiry time,
+	// due[byExpiry], is valid even while the lease is in no queue.
 	due [numQueues]time.Duration
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
@@ -200,8 +201,10 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the lease's checkpoint. The current
-// expiry does not change; the checkpoint sets it only when [Lessor.Promote] or [Lessor.Pause] restarts the countdown.
+// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the lease's checkpoint.
+//
+// The lease's current expiry time does not change. A checkpoint takes effect only when [Lessor.Promote] or
+// [Lessor.Pause] restarts the countdown.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -233,8 +236,9 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Extend the leases only when a pause ends. When a pause starts, the revocation of an expired lease can still be in
-	// flight. Extending that lease would let a client renew it, and the revocation would then delete it anyway.
+	// Extend the leases when expiry resumes, but not when it is paused. At the start of a pause, the revocation of an
+	// expired lease can still be in flight. Extending that lease would let a client renew it, and the revocation would
+	// then delete it anyway.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}
@@ -253,7 +257,8 @@ func (le *Lessor) promoteLocked(extension time.Duration) {
 	items := make([]*lease, len(all))
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {
-			// Limit the rate of expiries. The slice stays sorted, because both arguments of max grow with i.
+			// Limit the rate of expiries: a lease expires at least one second after the lease at index i-rate. This
+			// delay keeps the slice sorted.
 			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
 		}
 		items[i] = all[i].lease
@@ -395,7 +400,8 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.kickLocked()
 }
 
-// waitingLocked returns the channel on which Renew calls wait for the lease's revocation or checkpoint to complete.
+// waitingLocked returns a channel that is closed when the lease's pending revocation or checkpoint has ended. Renew
+// waits on this channel.
 func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {

@@ -8,17 +8,18 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. Before the caller acknowledges the renewal, it must:
+// Renew gives a lease its full TTL again, and returns that TTL. The caller must do two things before it acknowledges
+// the renewal:
 //
-//   - apply a checkpoint of 0 for the lease if reset is true. This clears the stored remaining time,
-//     which the next primary would otherwise use instead of the full TTL.
-//   - confirm that this member still leads the core group, so that no other member can have run
-//     Promote before the renewal. Applying the checkpoint confirms this. So does a round of
-//     heartbeats that begins after Renew returns.
+//  1. If the result reset is true, apply a checkpoint of 0 for the lease. This clears the stored remaining time.
+//     Otherwise the next primary would use that time instead of the full TTL.
+//  2. Confirm that this member still leads the core group. This proves that no other member ran Promote before the
+//     renewal. The checkpoint of step 1 serves as confirmation. So does a round of heartbeats that begins after Renew
+//     returns.
 //
-// An overdue lease still has its keys, and can be renewed until [Lessor.Expired] returns it. After that, Renew waits
-// until the revocation is applied, and returns ErrNotFound. If this member is demoted during the wait, Renew returns
-// ErrNotPrimary, because the lease may survive on the next primary.
+// A lease that is past its expiry time still has its keys, and can be renewed until [Lessor.Expired] returns it. After
+// that, Renew waits until the revocation is applied, and returns ErrNotFound. If this member is demoted during the
+// wait, Renew returns ErrNotPrimary, because the lease may survive on the next primary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -49,9 +50,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// A checkpoint in flight is about to store the lease's remaining time from before this renewal. Wait for it.
-		// Otherwise it could be applied after Renew's caller has cleared the stored time, and bring the outdated time
-		// back.
+		// Wait for the checkpoint in flight, which carries the lease's remaining TTL from before this renewal. Renew's
+		// caller clears the stored remaining TTL. If the checkpoint were applied after that, it would restore the
+		// outdated value.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -61,8 +62,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
 }
 
-// Wait returns nil as soon as Expired or DueCheckpoints has work, or an error when the context ends. It is meant
-// for one caller, the expiry loop:
+// Wait blocks until a lease has expired or a lease checkpoint is due, and then returns nil. It returns an error when
+// the context ends. It is meant for one caller, the expiry loop:
 //
 //	for le.Wait(ctx) == nil {
 //		for _, id := range le.Expired(limit) {
@@ -73,7 +74,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 //		}
 //	}
 //
-// On a member that is not the primary, Wait returns only when the context ends.
+// While this member is not the primary (the core group's leader), Wait blocks until the context ends.
 func (le *Lessor) Wait(ctx context.Context) error {
 	for {
 		le.mu.Lock()
@@ -161,8 +162,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint of the lease's remaining TTL. It would not reduce the TTL that the lease gets
-			// after a leader change. This happens after a renewal, for example.
+			// Postpone the checkpoint, because it would have no effect. After a leader change, the lease would already
+			// get no more time than it has left now. This is the case just after a renewal, for example.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -172,8 +173,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	return due
 }
 
-// CheckpointDone records the outcome of a batch from DueCheckpoints. Pass a nil err if this member has applied the
-// batch. After an error, new checkpoints for these leases are due in RetryInterval.
+// CheckpointDone records the outcome of a batch of lease checkpoints from DueCheckpoints. A nil err means that this
+// member has applied the batch. Otherwise the batch's leases become due for a checkpoint again after RetryInterval.
 func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

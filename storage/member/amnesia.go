@@ -23,8 +23,8 @@ type amnesiaGuard struct {
 	backend *backend
 	network *network
 
-	// unconfirmed is set until enough peers confirm that this member is new, and so has not lost any data. Raft
-	// messages are dropped while it is set.
+	// unconfirmed is set while this member's empty raft log could mean that it has lost its data. The member drops raft
+	// messages until enough peers confirm that it is new.
 	unconfirmed atomic.Bool
 	// warnedOf holds the IDs of the peers that assign keys to groups differently from this member. Each such peer
 	// causes only one warning.
@@ -41,8 +41,8 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm turns the guard on if this member may have lost its data (see [amnesiaGuard.looksNew]). The member then drops
-// raft messages until enough peers confirm that it has never served clients.
+// arm makes this member drop raft messages if it may have lost its data (see [amnesiaGuard.looksNew]). The member
+// accepts messages again once enough peers confirm that it has never served clients, and so had no data to lose.
 //
 // REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
@@ -59,8 +59,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member has ever served clients. If so, this member has lost its data, and confirm
-// stops this member. If confirm returns an error, the caller must ask again.
+// confirm asks a peer whether this member, whose raft log is empty, is really new. If the member has served clients
+// before, it has lost its data and is stopped. After an error, the caller must call confirm again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -92,9 +92,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that this member is new, but the peer may have lost its data too. If the peer knows that any
-		// member has served clients, the peer still has its own data, so its answer is enough. Otherwise wait until
-		// this member and the confirming peers form a quorum.
+		// The peer says that this member is new, but the peer may have lost its data too. Trust the peer if it lists a
+		// member that has served clients, because a peer without data could not know that. Otherwise wait until this
+		// member and the confirming peers form a quorum.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
@@ -102,8 +102,11 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		return errors.New("this member has an empty raft log, and is waiting for more peers to confirm " +
 			"that it is new and has not lost its data")
 	case g.unconfirmed.Load():
-		// The peer knows that this member has served clients, so this member has lost its data. This case reloads
-		// g.unconfirmed, because other peers may have confirmed that the member is new while this peer was being asked.
+		// The peer knows that this member has served clients, yet this member's raft log is empty. So this member has
+		// lost its data.
+		//
+		// NB: g.unconfirmed is checked again here, because other peers may have confirmed this member as new during the
+		// call to this peer.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

@@ -54,8 +54,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that this group had applied when the latest sequencer epoch
-	// began in its log.
+	// completed is the ID of the last multi-group change that this group completed before its latest fence. A fence is
+	// the log entry that begins a sequencer's epoch.
 	completed atomic.Uint64
 }
 
@@ -137,8 +137,8 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// maxCompacted returns the highest compacted revision on this member. It considers each group's store, and the
-// member-wide value in be.space. Versions below that revision may be missing.
+// maxCompacted returns the highest compacted revision among the groups' stores and the member's combined key space.
+// Versions below that revision may be missing.
 func (be *backend) maxCompacted() int64 {
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {

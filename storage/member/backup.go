@@ -60,8 +60,8 @@ type Checkpoint struct {
 	Unconfirmed bool
 	// Compacted is the compacted revision.
 	Compacted int64
-	// Mark holds Revision, plus the data needed to check later that a cluster has the same sequence of revisions up to
-	// that one.
+	// Mark identifies the backup's revision. It is used later to check that a cluster has the same sequence of
+	// revisions as the backup.
 	Mark backup.Mark
 	// Time is a moment at which Revision was the newest revision.
 	Time time.Time
@@ -133,7 +133,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 // maxBulkTries is how many times a backup tries to take a checkpoint without bulk deletes, before it accepts one that
 // has them.
 //
-// Such a checkpoint is a problem only for older releases. When they restore it, its bulk deletes stay active, and also
+// Bulk deletes in a checkpoint are a problem only if an older release restores it. They then stay active, and also
 // delete keys that are written later. This release removes them during the restore ([mvcc.Adopt]).
 const maxBulkTries = 5
 

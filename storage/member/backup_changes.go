@@ -16,8 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup's last revision (its [backup.Mark]) is not in this cluster's sequence of revisions.
-// This can happen after the cluster is restored. The error is also returned if that revision is too old to be checked.
+// ErrDiverged means that a backup does not match this cluster's revisions, for example because the cluster has been
+// restored since. The check uses the backup's last revision (its [backup.Mark]). ErrDiverged is also returned if that
+// revision is too old to be checked.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -38,7 +39,7 @@ type lineage struct {
 	// restart, any raft group may lack changes from before the Mark's revision.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
-	// changes. It is only a cursor, so checkMark ignores it.
+	// changes. It does not identify a sequence of revisions, so checkMark does not compare it.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -49,9 +50,9 @@ type lineage struct {
 //
 // REQUIRES: the caller keeps the databases open with [env.hold].
 //
-// REQUIRES: the caller called [leaseJournal.cursor] before it chose rev. The next change set lists only the lease
-// changes after the cursor. If the cursor were taken later, a lease change between rev and the cursor would be in no
-// backup.
+// REQUIRES: the caller got the lease cursor from [leaseJournal.cursor] before it chose rev. The next change set lists
+// only the lease changes after this cursor. With a later cursor, the backups would miss the lease changes between rev
+// and the cursor.
 func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -89,8 +90,8 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark returns ErrDiverged unless the given [backup.Mark] identifies a revision that this cluster has created.
-// That revision must not be greater than head.
+// checkMark checks that the given [backup.Mark] identifies a revision that this cluster has created, at or below the
+// revision head. Otherwise it returns ErrDiverged.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
 	if theirs.Revision > head || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
@@ -114,8 +115,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64
 	return nil
 }
 
-// openDelta opens a view of the revisions [from, to]. It also returns the compacted revision. Versions older
-// than that revision may be missing from the view.
+// openDelta opens a view of the changes in the revisions [from, to]. It also returns the revision of the last
+// compaction. The view may lack versions from before that compaction.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {
@@ -195,8 +196,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// head.To records a position in the journal of lease changes, and the next change set will start there. backupState
-	// may already return later lease changes. They then appear in both change sets, which is harmless.
+	// backupState may return lease changes that were made after head.To, the end of this change set. The next change
+	// set starts at head.To, so it repeats those lease changes. That is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

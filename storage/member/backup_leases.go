@@ -46,7 +46,8 @@ func (j *leaseJournal) add(l mvcc.Lease) {
 	j.changes = append(j.changes, l)
 }
 
-// reset invalidates all cursors, because a raft snapshot has replaced the leases.
+// reset empties the journal, and invalidates every existing [leaseCursor]. It is called when a raft snapshot has
+// replaced the leases.
 func (j *leaseJournal) reset() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -73,7 +74,9 @@ func (j *leaseJournal) since(c leaseCursor) (changes []mvcc.Lease, ok bool) {
 	return slices.Clone(j.changes[c.Position-j.first:]), true
 }
 
-// journalChange records a lease change in the journal. The Lessor must already have applied the change.
+// journalChange records a lease change in the [leaseJournal], from which backups read recent lease changes.
+//
+// REQUIRES: the Lessor has already applied the change.
 func (l *leases) journalChange(c mvcc.LeaseChange) {
 	if c.Kind != mvcc.LeaseJoined && c.Kind != mvcc.LeaseLeft {
 		l.journal.add(mvcc.Lease{ID: c.ID, TTL: l.grantedTTL(c.ID), Remaining: c.Remaining})

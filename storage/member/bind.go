@@ -108,8 +108,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// The flags do not describe the running cluster if its ID differs, or if it has removed this member. In that case,
-	// check whether this member should join the running cluster instead of forming a new one.
+	// The running cluster may have another ID than the flags imply, or may have removed this member. In either case,
+	// check whether this member should join that cluster instead of forming a new one.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
@@ -122,8 +122,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 // checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
 // cluster.
 //
-// It returns nil if the running cluster does not expect this member, and the new cluster could still form. The mistake
-// may then be in another member's flags, and one misconfigured member must not keep the others from starting.
+// It returns nil if this member and at least one other initial member are both unknown to the running cluster. These
+// members may really be forming a new cluster, and one misconfigured member must not keep them from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -132,8 +132,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// This member has the peer URL of a member that has served in the running cluster. Assume that the operator
-			// wants to replace that cluster with a new one.
+			// The running cluster already has a member at this member's peer URL, and that member has served clients.
+			// So this member is not a new addition. Assume that the operator is replacing the whole cluster.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -151,7 +151,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// sameRoutes returns an error if the configured routes differ from the cluster's.
+// sameRoutes returns an error if this member's flags and the cluster assign keys to raft groups differently.
 func sameRoutes(cfg Config, answer joinResponse) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+

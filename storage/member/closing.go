@@ -82,7 +82,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	return closed.err
 }
 
-// close waits for all users of the databases, and then closes the databases.
+// close waits until no goroutine uses the databases, and then closes them.
 // REQUIRES: stop was called.
 func (m *Member) close() error {
 	if m.network.peers != nil {

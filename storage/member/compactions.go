@@ -33,8 +33,8 @@ type compactions struct {
 	pending keyspace.PendingCompactions
 }
 
-// decide queues a compaction at rev after the core group has applied it. The compaction takes effect later, in
-// [compactions.advance]. decide is idempotent.
+// decide queues a compaction at rev. It is called once the core group has applied the compaction's log entry, and is
+// idempotent. [compactions.advance] later puts the compaction into effect.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,7 +47,7 @@ func (c *compactions) decide(rev int64) {
 // been published to watchers.
 func (c *compactions) advance() {
 	// Wait until the revisions are published, not just applied. Publishing a bulk delete reads the deleted versions
-	// from the store, so a compaction must not free them earlier.
+	// from the store, so a compaction must not free those versions before they are published.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -57,10 +57,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Only SetCompacted tells the groups' stores about the compaction. So call it even if a restored snapshot has
-		// already made reads below rev fail.
+		// Pass the compaction to each group's store. This is necessary even if reads below rev fail already. A restored
+		// snapshot can make them fail (see Space.RaiseFloor), but does not tell the stores to compact.
 		//
-		// c.mu is held, so c.lastEffective sees the compaction either in all stores or in none.
+		// Holding c.mu keeps c.lastEffective from running while only some of the stores are updated.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

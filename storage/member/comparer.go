@@ -41,8 +41,8 @@ type Comparison struct {
 // IsTie reports whether the members differ and no majority agrees. Any of them may then hold the correct data.
 func (c Comparison) IsTie() bool { return len(c.Different) > 0 && len(c.Different) == len(c.Compared) }
 
-// Compare compares checksums of the members' keys. The checksums cover every write acknowledged before the call, and
-// each member reads all its keys. An error means that this member could not compute its own checksum.
+// Compare checks whether all members hold the same data. Each member reads all its keys and computes a checksum, which
+// covers every write acknowledged before the call. An error means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -67,8 +67,8 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken limits how many times compareSelf retries because other members have already compacted the revision
-// being compared.
+// maxOvertaken limits the retries of compareSelf in one case: the other members have already compacted the revision
+// that it wants to compare.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
@@ -100,8 +100,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Some members have a different compacted revision. For those members, compare only the live keys. If there is
-		// still no agreeing majority, start over, and this time wait for all members.
+		// Compare only the live keys with the members whose compacted revision differs from this member's. If that does
+		// not produce a majority that agrees, start over and wait for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -154,8 +154,9 @@ func (cp *comparer) compareAt(
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Stop early once at least minAgreeing members agree, counting this member. A member with a different
-	// compacted revision counts as agreeing for now. Its live keys are compared later.
+	// Collect hashes until minAgreeing members agree, counting this member. The hash of a member with a different
+	// compacted revision is not comparable. Count such a member as agreeing for now; compareLive checks its live keys
+	// later.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

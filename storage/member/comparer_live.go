@@ -23,14 +23,14 @@ type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }
 
-// recheck lists the members that compareAt could not compare, because their compacted revision differs from
-// this member's.
+// recheck holds the members whose checksums need a second comparison. compareAt could not compare them, because their
+// compacted revision differs from this member's.
 type recheck struct {
 	// otherCompaction lists the members that can read the compared revision, but have a different compacted revision.
 	otherCompaction []uint64
 	// compactedPast lists the members that have compacted past the compared revision.
 	compactedPast []uint64
-	// limit is how long compareLive waits for the members listed above to send checksums of their live keys.
+	// limit is how long compareLive waits for members to send the checksums of their live keys.
 	limit time.Duration
 }
 
@@ -44,14 +44,16 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the members in ids by a hash of the keys that exist at c.Revision. It adds the outcome to c. It
-// does nothing if c already shows that a member differs from the majority. The wait for answers times out after limit.
+// compareLive compares the given members by a hash of the keys that exist at c.Revision, and returns c with the outcome
+// added. If c already shows that a member differs from the majority, c is returned unchanged. The last argument is the
+// timeout for the members' answers.
 func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
 	if len(c.Different) > 0 && !c.IsTie() || len(ids) == 0 {
 		return c, nil
 	}
 	agreeing := c.Compared
-	if c.IsTie() { // No checksum has a majority, so compare the members in c.Compared again, by their live keys only.
+	// No checksum has a majority. To break the tie, also ask the tied members for checksums of their live keys.
+	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
@@ -79,8 +81,8 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The tie between the members' checksums remains. Either a member did not answer, or every tied member agrees
-		// with the majority on the checksum of the live keys.
+		// Comparing the live keys has not broken the tie between the members' checksums. Either a member did not
+		// answer, or none of the tied members was outvoted in this second comparison.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
@@ -88,7 +90,8 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	return c, nil
 }
 
-// askLive returns the result of hashLive from each member that answers within limit.
+// askLive asks the given members for their checksums of the keys that exist at rev. The result omits members that
+// fail or do not answer within the time limit.
 func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
 	payload, err := json.Marshal(liveHashRequest{rev})
 	if err != nil {

@@ -87,22 +87,23 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the maximum number of deleted keys that a log entry lists individually. The default comes from
-	// group.Limits.
+	// MaxListed is the maximum number of deleted keys that a log entry lists individually. A larger deletion is logged
+	// as a range or a lease. If MaxListed is 0, the limit from [group.Limits] applies.
 	MaxListed int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats. Tests set
 	// it to run members of several versions.
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through, if set, wraps the reader that serves clients' reads, for example to add a cache. The wrapper must not
-	// change the results.
+	// Through is an optional function that wraps the Reader used for client reads, for example to add a cache. The
+	// wrapper must not change the results.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted is called when another member asks for progress notifications to the watches of a resource. It
-	// gets the arguments of that member's [Member.RequestProgress]. It must not block or retain the key. May be nil.
+	// ProgressWanted is called when another member calls [Member.RequestProgress], and gets the same arguments. It
+	// should make the watches of the key's resource send progress notifications. It must not block or retain the key.
+	// May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns this member's encoded health report when another member calls [Member.AskReport]. May be nil.
 	Report func(context.Context) []byte
@@ -125,11 +126,12 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes is small, because a log is read only at startup and for lagging replicas.
+	// logCacheBytes is the size of the block cache for raft logs that are stored in Pebble. The cache is small, because
+	// a raft log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// logMemTables is the ratio of the log's memtable size to the state's. It applies only to raft logs that are stored
-	// in Pebble. The state's memtable is smaller, so it is flushed first, and that flush truncates the log. Most log
-	// entries are thus deleted before they are ever flushed to a table.
+	// If the raft logs are stored in Pebble, their memtable is logMemTables times as large as the state's memtable. So
+	// the state is flushed first, and that flush truncates the logs. Most log entries are thus deleted while they are
+	// still in the memtable.
 	logMemTables = 2
 )
 

@@ -218,9 +218,9 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A member of a new cluster starts at the format level [group.LogFileFormats]. A member that joins an existing
-	// cluster takes that cluster's level instead (see bindDir), so that it can still be downgraded to the release that
-	// the other members run.
+	// The format level of a new cluster's member starts at [group.LogFileFormats]. A joining member adopts the level of
+	// the existing cluster instead (see bindDir). That member can then still be downgraded to the release that the
+	// other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -232,17 +232,19 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd puts a file where etcd would create a directory. This keeps etcd from starting here by mistake, for example
-// after "kubeadm upgrade" without patches. etcd would ignore Pebbledash's data and serve an empty store.
+// blockEtcd keeps etcd from starting in this data directory by mistake. It creates a file named member/snap, where etcd
+// needs a directory. Otherwise etcd would ignore Pebbledash's data and serve an empty store. For example,
+// "kubeadm upgrade" starts etcd if it is run without --patches.
 //
-// A member must be able to start on a full disk, so an error is only logged.
+// blockEtcd only logs errors, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {
 	if d.blocksEtcd() {
 		return
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		// An empty directory may have the file's name, so remove it. Remove fails if the directory is not empty.
+		// member/snap must become a file, so remove any empty directory at that path. Remove fails if the directory is
+		// not empty.
 		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -258,7 +260,8 @@ func (d *DataDir) blocksEtcd() bool {
 	return err == nil && !info.IsDir()
 }
 
-// LogDir returns the directory of the log database. The raft logs are stored there until they are moved to LogFiles.
+// LogDir returns the old location of the raft logs, a Pebble database. At startup, openLogs moves the logs to
+// [DataDir.LogFiles] if the format level allows it.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory for the raft log files. It also reports whether the raft logs are stored there. If
@@ -275,8 +278,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// The new location, dir, exists but is empty. It may be just a mount point, with the raft logs still in the old
-	// location, LogDir. So report the logs as moved only if LogDir is empty too.
+	// The directory for log files exists, but is empty. It may be just a mount point, while the raft logs are still in
+	// the old log database (LogDir). So report the logs as moved only if LogDir is empty too.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -339,11 +342,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/, and newer ones keep them in raft/. hasRows is
-		// true if that database exists, in which case raft/ may be missing.
+		// Older formats keep the raft logs in a Pebble database in log/. Newer formats keep the logs in raft/. hasRows
+		// is true if the Pebble database exists; raft/ is then allowed to be missing.
 		//
-		// An empty log/ is usually just a mount point, and not a database. The exception is a joining member before its
-		// first start, whose log/ and state/ are both empty.
+		// An empty log/ is usually just a mount point. It counts as a database only if state/ is empty too, as it is
+		// for a joining member before its first start.
 		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -445,8 +448,8 @@ func (d *DataDir) listContents(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// checkRemoved takes the error from an attempt to remove the subdirectory sub. It returns nil if sub is gone or
-// empty, and err otherwise.
+// checkRemoved returns nil if the subdirectory sub is gone or empty. Otherwise it returns err, the error from the
+// attempt to remove sub.
 func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -473,7 +476,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	// MkdirAll will create a subdirectory in each of parents[:missing].
+	// missing counts the directories that MkdirAll must create. Their parents are parents[:missing].
 	missing := 0
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
@@ -498,9 +501,9 @@ func (d *DataDir) makeDir() error {
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
 //
-// makeDir ignores such an error for a parent directory that it has not modified. It syncs such a parent only as a
-// precaution: an earlier process may have created a subdirectory there, and been killed before it could sync. If this
-// process cannot sync the parent, the earlier process presumably could not write to it.
+// makeDir ignores these errors for the parent directories that it has not modified. It syncs those parents only in case
+// an earlier process modified them and was killed before its own sync. That is unlikely for a parent that cannot be
+// synced: the earlier process presumably could not write to it either.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -595,8 +598,9 @@ func (d *DataDir) readFile(name string) ([]byte, error) {
 	return content, errors.Join(err, f.Close())
 }
 
-// takeLock locks the directory. NB: nothing else may open LOCK, because a process loses the lock when it closes
-// any handle of the file.
+// takeLock locks the data directory.
+//
+// NB: no other code in this process may open the file LOCK. Closing any handle of that file releases the lock.
 func (d *DataDir) takeLock() error {
 	lock, err := d.fs.Lock(d.path(lockName))
 	if err == nil {

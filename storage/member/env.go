@@ -75,8 +75,10 @@ func (e *env) err() error {
 	return nil
 }
 
-// hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble panics
-// if a closed database is used, so every reader that is not a worker must call hold.
+// hold keeps the databases open until release is called. It returns false if the member has stopped.
+//
+// Pebble panics if a closed database is used. So a goroutine must call hold before it reads, unless it was started by
+// env.run.
 func (e *env) hold() bool {
 	e.startMu.RLock()
 	defer e.startMu.RUnlock()

@@ -86,12 +86,12 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 // logs, which differ from this member's.
 func (m *Member) mayBeOfOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		// Suspect every peer until this member has become the sequencer: its member list may still include the old
-		// members.
+		// Until this member has become the sequencer, its member list may still include members of the old cluster. So
+		// assume that every peer belongs to the old cluster.
 		return true
 	}
-	// An ID of neither a current nor a removed member is suspect: the old cluster may have added that member while this
-	// one was down. ID 0 stands for an anonymous caller, which is allowed.
+	// Suspect a peer whose ID is unknown here, both as a current and as a removed member. The old cluster may have
+	// added that peer while this member was down. ID 0 stands for an anonymous caller, which is allowed.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

@@ -35,7 +35,8 @@ const (
 	formatsLevel = "level"
 )
 
-// A formats value tracks and raises the format level that members may write.
+// The formats type tracks and raises the cluster's format level. The level determines which data formats members may
+// write.
 type formats struct {
 	*env
 	backend    *backend
@@ -65,8 +66,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the level in the data directory. This is usually a no-op. But the directory may record an older level, if
-	// a lagging member answered this member's request to join.
+	// Record the cluster's format level in the data directory. The directory usually has this level already. It can
+	// have an older one if this member joined through a member that was lagging.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

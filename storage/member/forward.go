@@ -165,7 +165,7 @@ func (wp *writePath) failAnswers() {
 type pendingAnswers struct {
 	mu   sync.Mutex   // guards the fields below; no other lock is taken while it is held
 	list []*forwarded // sorted by revision
-	// abandoned is an upper bound on the number of abandoned writes in list.
+	// abandoned counts the writes in pendingAnswers.list whose callers have stopped waiting. The count may be too high.
 	abandoned int
 }
 

@@ -41,9 +41,9 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// The sequencer announces its closed revision in each [revline.Promise]. To become ready, this member must reach
-	// the first such revision from the core group's leader. Ignore other senders here, because a former sequencer may
-	// deliver a stale promise when it reconnects.
+	// Record the closed revision of the first [revline.Promise] from the core group's leader. This member must reach
+	// that revision to become ready. Promises from other members do not count, because a former sequencer may deliver a
+	// stale promise when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}
@@ -146,7 +146,8 @@ func (h handler) Lost(id uint64) {
 	h.m.placer.onLost(id)
 }
 
-// Refused implements peer.Handler. The transport logs the reason.
+// Refused implements peer.Handler. It stops this member if a peer has refused the connection with ErrRemoved. It logs
+// nothing, because the transport logs refused connections.
 func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
 		h.m.fail(ErrRemoved)

@@ -55,7 +55,7 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx) // The chosen successor has stopped, too.
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// Do not warn about ErrTimeout: it means that a member other than the chosen successor now leads.
+			// This warning excludes ErrTimeout, which means that a third member has become the leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -100,9 +100,10 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	return ho.transferCoreLeadership(transferCtx, to)
 }
 
-// transferCoreLeadership transfers core's leadership to another voter, and waits until that voter leads. It returns
-// ErrUnhealthy if that voter or a quorum becomes unreachable, and group.ErrTimeout if a third member becomes the
-// leader.
+// transferCoreLeadership makes another voter the leader of the core group, and waits until that voter leads.
+//
+// It returns ErrUnhealthy if that voter is unreachable or stopping, or if no quorum is reachable. It returns
+// group.ErrTimeout if a third member becomes the leader.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()

@@ -38,8 +38,9 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like [Member.HashKV], but always hashes the versions that exist now. It never returns the checksum that
-// was remembered from before a compaction at rev. So its result does not change when the member restarts.
+// hashNow is like [Member.HashKV], but always hashes the versions that exist now. If the last compaction was at rev,
+// HashKV instead returns the checksum from before that compaction, until the member restarts. A restart does not change
+// hashNow's result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -47,22 +48,22 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Read the compacted revision after making the copy. If it were read first, a compaction in between could
-		// leave the copy without some of the versions to hash.
+		// Read the compacted revision only after the stores have been copied. Otherwise a compaction could run between
+		// the read and the copy, and delete versions that must be hashed.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash returns the HashKV checksum at rev, as hashCopy does. But if rev is the revision of the last
-// compaction, it returns the checksum from before that compaction.
+// rememberedHash returns the HashKV checksum at rev. It differs from hashCopy only if the last compaction was at rev.
+// In that case it returns the checksum that HashKV gave for rev before the compaction.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// Wait until the compacted versions are deleted. If the deletion succeeds, scrubber.tail holds the data
-			// needed to compute the checksum from before the compaction.
+			// Wait until the scrubber has deleted the compacted versions. It then stores a [mvcc.HashTail] in
+			// scrubber.tail, which can compute the checksum that the store had before the compaction.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -147,7 +148,7 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 // sharedHashes lets concurrent callers share one walk over the keys. This matters after a power cut, when all members
 // ask each other for the same checksum at the same time.
 type sharedHashes struct {
-	mu      sync.Mutex // guards running and each sharedHash.callers
+	mu      sync.Mutex // guards sharedHashes.running and the sharedHash.callers counters
 	running map[hashSpan]*sharedHash
 }
 

@@ -29,7 +29,7 @@ type health struct {
 
 	// applying and committing measure how long each replica has been stalled in applying and in committing entries.
 	applying, committing []stallCounter
-	// closing measures how long the closed revision has been stalled.
+	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter
 }
 

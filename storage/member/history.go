@@ -94,7 +94,8 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// usableFor is like usable, but also returns nil if the history is turned off for every key in span.
+// usableFor returns the history store for reading span. It returns nil if there is no store, if the store has failed,
+// or if the history is turned off for every key in span.
 func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	if a := kh.usable(); a != nil && a.KeepsAny(span) {
 		return a
@@ -115,8 +116,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
-		// Find the group's first revision whose timestamp is after at.Time. All groups share one sequence of revisions,
-		// so the result must be below that revision.
+		// Find this group's first revision with a timestamp after at.Time. All groups share one sequence of revisions,
+		// so that revision is an exclusive upper bound for rev.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -138,11 +139,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks the result as incomplete if the requested start time t is before this member's oldest
-// timestamp. It does so by raising h.Since.
+// noteUnknownTime handles a read of the history whose start time t is before this member's oldest revision timestamp.
+// It raises h.Since, the revision from which the result is complete.
 //
-// revisionAt cannot resolve such a time exactly. It picks the last revision before the oldest timestamp, which may have
-// been written long after t. The result then lacks the versions between t and that revision.
+// revisionAt cannot convert such a time to an exact revision. It picks the last revision before the oldest timestamp.
+// That revision may have been written long after t, and the result lacks the versions in between.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -154,10 +155,10 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// m is this group's oldest revision with a timestamp, and was written after t. The result may lack versions
-		// before m in two cases:
-		//   - No earlier revision has a timestamp, so the read had to start at the revision just before m.
-		//   - m is older than the retention period of timestamps, so earlier timestamps may have been deleted.
+		// This group's oldest timestamp, m, is later than the requested start time t. The read may have started too
+		// late, and missed versions, in two cases:
+		//   - No earlier revision has a timestamp, so the read started just before m.Revision.
+		//   - Earlier timestamps may have been deleted, because m itself is past their retention period.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -201,7 +202,7 @@ type extent struct {
 	droppedSlots int64
 }
 
-// extentOf returns how far back this member's history reaches. The history store, a, may be nil.
+// extentOf returns how far back this member's history reaches. The history store may be nil.
 func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.droppedSlots = a.Slots.Load()
@@ -215,10 +216,11 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision from which this member has every change of group g, either in the MVCC store or in
-// the history store. The history store, a, may be nil.
+// the history store. It also returns the time of that revision, or zero if the time is unknown.
 //
-// It also returns the time of that revision, or zero if the time is unknown. afterGap reports whether the history store
-// also holds older versions, from before a range of revisions that it lacks.
+// afterGap reports whether the history store also holds older versions, separated from rev by a gap.
+//
+// The *history.Store may be nil.
 func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
 	if a == nil {
@@ -253,10 +255,10 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span whose history is turned off. A read that starts at revision from might lack
+// notKept returns the resources in span that keep no history. A read that starts at the given revision might miss
 // their compacted versions.
 //
-// It returns nil if there is no history store, or if from is at or after the compacted revision.
+// It returns nil if there is no history store, or if the given revision is at least the compacted revision.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -295,11 +297,11 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// h.Since is the revision from which the history is complete. Advance it if the history's age or size limit has
-	// dropped newer versions.
+	// The history is complete from revision h.Since. Its age and size limits may have dropped versions up to revision
+	// rev, so advance h.Since to rev.
 	//
-	// Compare the revisions as well as the times, because the times are approximate. Many revisions share one
-	// timestamp, so h.SinceTime may be later than the time at which revision h.Since was written.
+	// Comparing only the times is not enough, because many revisions share one timestamp. h.SinceTime may therefore be
+	// later than the time at which revision h.Since was written.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

@@ -34,7 +34,8 @@ type VersionsRequest struct {
 	From, To Moment
 	// If Serializable is set, the read uses this member's state without consulting the sequencer.
 	Serializable bool
-	// If Changed is set, keys that have no version after From are omitted. Their values are not read.
+	// Changed selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
+	// read.
 	Changed bool
 	// If Few is set, Member.Versions reads in small batches. This suits a caller that needs only the first versions.
 	Few bool
@@ -99,8 +100,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first page of versions (see [window]) before passing the VersionsHead to begin. The
-	// VersionsHead can then reflect any versions that the history store drops during that read.
+	// For a single key, delay the begin callback until the first page of versions has been read (see [window]). If the
+	// history store drops versions during that read, the callback's VersionsHead can then account for them.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -296,8 +297,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that appear to be current at w.head.From, but whose keys were deleted during a
-// gap: a range of revisions that the history lacks. The history has no record of such deletions.
+// hideStale removes versions from w that wrongly appear to be current at revision w.head.From. This happens if the
+// history lacks a range of revisions (a gap), and a key was deleted during that gap.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -305,11 +306,11 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v was written before a gap in the history, so its key may have been deleted during the gap. To find
-				// out, look up the key's first version after w.head.From, where the history is complete again:
+				// v was written before a gap in the history, so its key may have been deleted during the gap. The
+				// history is complete after w.head.From, so look up the key's first version after that revision:
 				//
-				//   - If there is none, drop v. The history holds only replaced or deleted versions, so v must have
-				//     been replaced or deleted during the gap.
+				//   - If there is none, drop v. v is known to have been replaced or deleted. The history has no record
+				//     of that change, so it happened during the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{
@@ -337,7 +338,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Retry. That is safe: r.store.Versions returns ErrBulkDiffers before it adds any version to w.
+		// Log the ErrBulkDiffers and call Versions again. The retry adds no duplicates, because Versions returns this
+		// error before it adds anything to w.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -25,15 +25,16 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // limit. The next window begins at hi. Versions may be added in any order, and more than once.
 type window struct {
 	head VersionsHead
-	// changed omits the keys that have no version after head.From (see VersionsRequest.Changed).
+	// If changed is set, the window includes a key only if it has changed since revision head.From (see
+	// VersionsRequest.Changed).
 	changed bool
 	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
-	// hi is the exclusive end of the window. It is valid only if hasHi is set, which happens once the versions
-	// exceed the window's capacity.
+	// hi is the exclusive end of this page of versions. It is valid only if hasHi is set. Both are set when the page
+	// overflows.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
@@ -41,16 +42,17 @@ type window struct {
 
 	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
-	// sawNewer is set once window.wants has seen a version of lastKey in (From, To]. sawOlder is set once it has
-	// seen a version of lastKey at or before From.
+	// sawNewer and sawOlder record which versions of lastKey have been seen. sawNewer is set for a version in the
+	// revision range (head.From, head.To]. sawOlder is set for a version at or before head.From.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in this page of results. If key is past the end of the page, has returns
-// [history.ErrNextSlot]. The history groups versions into periods of time (slots), and reads each slot in key order.
-// The error makes it skip the rest of the current slot.
+// has reports whether a version belongs in this page of results.
+//
+// The history is read one time slot after another, and each slot is read in key order. So if key is past the end of the
+// page, has returns [history.ErrNextSlot] to skip the rest of the current slot.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -62,9 +64,9 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether the given version is needed for w, one page of the result of [Member.Versions]. If so, the
-// caller should read the version from its group's MVCC store and pass it to w.add.
-// REQUIRES: the versions of each key are offered from newest to oldest.
+// wants reports whether a version is needed for this page of the result of [Member.Versions]. If so, the caller
+// should read the version from its group's MVCC store and pass it to w.add.
+// REQUIRES: for each key, the calls go from the newest version to the oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
 		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
@@ -92,11 +94,13 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	return w.hasHi && bytes.Equal(w.hi.key, v.Key) // The key may have a newer version on the next page of results.
+	// v is the last version on this page. Show it if the next page begins with the same key, because the key may have a
+	// newer version there.
+	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
 // add adds v if it belongs in this page of versions. If v's key is past the end of the page, add returns
-// history.ErrNextSlot (see window.has).
+// history.ErrNextSlot. That error makes a read of the history skip the remaining keys of the current time slot.
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
 // addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
@@ -116,9 +120,9 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and trims them to about w.limit bytes. It drops duplicates, and versions that
-// were replaced at or before revision w.head.From. If the rest is still too large, shrink lowers w.hi, the end of this
-// page of results. The versions from w.hi on are left to the next page.
+// shrink sorts the collected versions and trims them to about w.limit bytes. First it drops duplicates, and versions
+// that were replaced at or before revision w.head.From. If the remaining versions still exceed the limit, shrink ends
+// this page of results earlier by lowering w.hi. The versions from w.hi on belong to the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -134,8 +138,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next page of the result. It is not known yet which of them was
-				// current at revision w.head.From: it may be v, or a newer version that has not been added yet.
+				// Leave all versions of this key to the next page of the result. v might not be the version that was
+				// current at revision w.head.From, because a newer version may still be added to w.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

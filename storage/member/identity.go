@@ -13,10 +13,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation.
+// Identity names the member that owns a data directory. It also holds the settings that are fixed when the directory is
+// created.
 //
-// The groups' logs are bootstrapped from the Identity and not from the flags. So new flags cannot change these
-// settings, even if the first start crashed before the bootstrap.
+// The raft logs are bootstrapped from the stored Identity, not from the flags. So even if the first start crashes
+// before the bootstrap, a restart with different flags cannot change these settings.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64

@@ -86,7 +86,7 @@ func (c InitialCluster) Member(name string) (InitialMember, error) {
 // Resolver turns host:port into ip:port. [ResolveTCP] is the Resolver that uses the system's DNS settings.
 type Resolver func(ctx context.Context, hostPort string) (string, error)
 
-// ResolveTCP asks the system's resolver.
+// ResolveTCP turns host:port into ip:port, using the system's DNS resolver.
 func ResolveTCP(ctx context.Context, hostPort string) (string, error) {
 	return ResolveTCPWith(ctx, net.DefaultResolver, hostPort)
 }

@@ -71,7 +71,8 @@ func (d *DataDir) CheckReadable() error {
 	return nil
 }
 
-// HasHistory reports whether the history's directory may hold files. An empty mount point holds none.
+// HasHistory reports whether the history's directory contains anything other than lost+found. It also returns true if
+// listing the directory fails.
 func (d *DataDir) HasHistory() bool {
 	names, err := d.listContents(historyName)
 	return err != nil || len(names) > 0

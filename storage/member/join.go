@@ -33,8 +33,8 @@ type joinRequest byte
 const (
 	// knownMembers asks for the members that the callee knows.
 	knownMembers joinRequest = iota
-	// currentMembers asks for the sequencer's member list, because the callee's own list may be too old to include
-	// the caller.
+	// currentMembers asks a member to fetch the member list from the sequencer. The asked member's own list may be too
+	// old to include the joining member.
 	currentMembers
 )
 
@@ -51,8 +51,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
-		// Do not wait long for the sequencer. If the caller is the cluster's second member, there may be no sequencer
-		// until the caller has joined.
+		// Do not wait long for the sequencer. If the joining member is the cluster's second one, the quorum may depend
+		// on it. There is then no sequencer until it has joined.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.LinearizableMembers(ctx); err == nil {
@@ -69,8 +69,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 // awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
 // member list.
 //
-// Until then, the list of a member that has just crashed may be stale and have no client URLs. Sending such a list
-// would make the receiver conclude that no member has ever served clients (see [hasServed]).
+// After a crash, the member list may lack the members' client URLs until the log is replayed. A peer that received
+// such a list would conclude that no member has ever served clients (see [hasServed]).
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {

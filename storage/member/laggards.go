@@ -18,14 +18,14 @@ import (
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts is the number of election timeouts for which a [laggard] may be silent. After that, the
-	// leader stops keeping log entries for it.
+	// laggardSilenceTimeouts limits how long the leader keeps log entries for a silent replica that is catching up from
+	// a snapshot. The unit is election timeouts.
 	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause caps an additional backoff for slow failures. After a failed snapshot, the leader waits at least
-	// min(duration of the attempt, maxCostlyPause).
+	// After a failed snapshot, the leader pauses for at least as long as the attempt took. maxCostlyPause caps that
+	// pause.
 	maxCostlyPause = time.Minute
 )
 
@@ -46,7 +46,8 @@ type laggards struct {
 type laggard struct {
 	to, term uint64
 	state    laggardState
-	// keepAfter is the index after which the log is kept for this replica. Nothing is kept in state laggardFailed.
+	// keepAfter is a log index. The leader keeps all later entries for this replica, unless the replica's state is
+	// laggardFailed.
 	keepAfter uint64
 	// failures counts consecutive failed snapshots. reason is the text of the last error.
 	failures int
@@ -73,8 +74,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	if before := ls.all[l.to]; before != nil {
 		l.failures, l.reason = before.failures, before.reason
 		if before.state == laggardRestored && before.term == l.term {
-			// The replica has restored the previous snapshot and may still catch up from it, so keep the log entries
-			// after that snapshot too.
+			// The replica has restored an earlier snapshot, and may still need the log entries that follow it. Keep
+			// those entries too.
 			l.keepAfter = min(l.keepAfter, before.keepAfter)
 		}
 	}
@@ -85,10 +86,11 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of an attempt to send a snapshot to l.
+// end records the outcome of an attempt to send a snapshot to the lagging replica l.
 //
-// failures is the number of consecutive failed attempts. After a success, it counts the failures that preceded the
-// success. The second result is true for a success after a failure, and for an error that differs from the last one.
+// It returns the number of consecutive failures that led up to this outcome, including this attempt if it failed. The
+// news result reports whether the outcome is worth logging: a success after a failure, or an error that differs from
+// the previous one.
 func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -143,8 +145,8 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 // needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed. If so, that
 // member cannot become the sequencer soon (see [handover.canBeSequencer]).
 //
-// It returns false while a snapshot is being sent. In that case the receiver itself reports that it cannot be the
-// sequencer (see serveAppliedIndexes).
+// A snapshot that is still being sent does not count. During the transfer, the receiver itself reports that it cannot
+// be the sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

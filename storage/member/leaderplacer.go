@@ -31,7 +31,8 @@ type leaderPlacer struct {
 	// waitTicks counts the consecutive ticks in which this member has led the core group without being able to act as
 	// the sequencer (see checkSequencer).
 	waitTicks int
-	// warnedSlow is true once the log write in progress has been reported as slow.
+	// warnedSlow is set after a warning about a slow write to the raft log. It prevents further warnings about that
+	// write.
 	warnedSlow bool
 }
 
@@ -105,8 +106,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// The group has no leader, so campaign. Delay the next attempt by two extra election timeouts: if this member's
-		// log is behind, it cannot win, and the others need time to elect a leader.
+		// The group has no leader, so campaign. Then wait two extra election timeouts before the next attempt. This
+		// member cannot win with an outdated log, and the pause lets the other members elect a leader in that case.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -162,8 +163,8 @@ func (p *leaderPlacer) checkDisk() {
 }
 
 // checkSequencer transfers the leadership of the core group if this member has been unable to act as the sequencer for
-// three election timeouts. The sequencer evaluates writes for all groups. So a member cannot be the sequencer while it
-// lags far behind in a group, or while it lacks a replica because it is joining or leaving the cluster.
+// three election timeouts. The sequencer evaluates writes for all groups, so it needs an up-to-date replica of each. A
+// member's replica may lag far behind, or may be missing while the member joins or leaves the cluster.
 func (p *leaderPlacer) checkSequencer() {
 	if p.backend.core.Status().Leader != p.id.MemberID || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
 		p.waitTicks = 0
@@ -238,11 +239,11 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Abort the calls to a member only if it had been silent for more than half an election timeout when the new
-		// leader was elected. Silence that begins later is normal, because followers send each other no raft messages.
+		// Abort the calls to a former sequencer only if it was already unresponsive when the new leader was elected.
+		// Here, unresponsive means silent for more than half an election timeout.
 		//
-		// If the former sequencer was responsive until the election, keep waiting for its answers. It can still report
-		// which writes had no effect.
+		// Silence that begins after the election is normal, because followers send each other no raft messages. In that
+		// case keep waiting: the former sequencer can still report which writes had no effect.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

@@ -187,8 +187,8 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	})
 }
 
-// revocationBatch builds a batch of leases to revoke, calling expired for one lease at a time. The batch is
-// full when it has expiryBatch leases, or when its leases have at least expiryKeys attached keys in total.
+// revocationBatch returns the IDs of the next expired leases to revoke. It adds one lease at a time, until the batch
+// has expiryBatch leases or at least expiryKeys attached keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)

@@ -125,8 +125,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// All raft logs are empty, but create a log file anyway. With an empty directory, the next start would fall
-		// back to the database that held the logs before this move. That database may be partly removed by then.
+		// Create a log file even though all raft logs are empty. If the directory had no file, the next start would
+		// read the logs from their old database, which may be partly removed by then.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

@@ -39,7 +39,7 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates and registers the metrics that other code updates. reg may be nil.
+// newMetrics creates the member's histograms and counters, and registers them with reg. reg may be nil.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -98,12 +98,12 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation updates the metrics after an attempt to get the revision for a linearizable read. It counts only
-// failures and server-side timeouts. err is the attempt's outcome.
+// The confirmation method counts a failed attempt to get the revision for a linearizable read. Server-side timeouts
+// have their own counter. Nothing is counted if err is nil or the client has given up.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		// The read has succeeded, or the client has given up.
+		// Count nothing if the read has succeeded or the client has given up.
 	case errors.Is(err, group.ErrTimeout):
 		m.slowReads.Add(1)
 	default:
@@ -251,7 +251,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 
-// sum returns a function that sums value over all replicas.
+// sum returns a function that calls value for each replica, and adds up the results.
 func (be *backend) sum(value func(*replica) int64) func() float64 {
 	return func() float64 {
 		var n int64

@@ -14,9 +14,9 @@ const (
 
 // loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
 //
-// It runs before a write to the table is acknowledged, so every request sent after that acknowledgement sees the new
-// value of m.mirroring. Requests that saw the old value may still be in flight. An [evaluate.Mirror] request waits for
-// them to finish.
+// A write to MirrorTable is acknowledged only after loadMirroring has run. So every request sent after the
+// acknowledgement sees the new value of m.mirroring. Earlier requests may still be running with the old value, so
+// [evaluate.Mirror] waits until they have finished.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

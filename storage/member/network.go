@@ -90,10 +90,10 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll starts the silence timer of each connected member that has never sent a raft message to this member.
-// Without it, [network.isSilent] would never report such a member as silent.
+// expectAll lets [network.isSilent] detect peers that have never sent a raft message to this member. It treats each
+// such peer, if connected, as if its first message had just arrived.
 //
-// A member calls expectAll when it becomes the sequencer. As a follower it may have heard only from the leader, because
+// A member calls expectAll when it becomes the sequencer. Until then it may have heard only from the leader, because
 // followers send each other no raft messages.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
@@ -145,7 +145,7 @@ func (nw *network) connectedMembers() (ids []uint64) {
 }
 
 // countHealthy counts the healthy members, including this one. Another member is healthy if it has been connected for
-// the given duration and has not gone silent (see isSilent).
+// at least the given duration, and has not stopped sending raft messages (see isSilent).
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()

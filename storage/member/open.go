@@ -126,8 +126,8 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// Create the STARTED file only if core has a state. A joining member has none until it receives core's snapshot;
-	// [observer.Restored] creates the file then.
+	// The STARTED file records that this member has stored data of the core group. A joining member has no such data
+	// until it receives core's snapshot, so [observer.Restored] creates the file in that case.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err
@@ -215,8 +215,8 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Stop the groups when the member stops. The groups are already running, so this goroutine must start even if the
-	// member has already failed. That rules out m.run, which starts nothing after a failure.
+	// Stop the groups when the member stops. Do not start this goroutine with Member.run, which does nothing once the
+	// member has failed. The groups are already running, and must be stopped even after a failure.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

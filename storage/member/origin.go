@@ -10,19 +10,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// originName is the file that holds the origin, which describes the cluster's initial state.
+// originName is the name of the file that describes the cluster's initial state (see [origin]).
 //
 // Raft assumes that all initial members begin with the same state, but never checks this. So members exchange their
 // origins when they connect, and refuse a member whose origin differs. A joining member adopts the cluster's origin.
 //
-// The origin cannot be stored in VERSION, because older releases refuse unknown fields there. Nor can it be part of the
-// cluster ID, which must match the ID that etcd and older releases compute.
+// The origin cannot be stored in the VERSION file, because older releases refuse unknown fields there. Nor can it be
+// part of the cluster ID, which must match the ID that etcd and older releases compute.
 //
 // The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// An origin describes the initial state of a cluster. If a member first ran under an older release, its origin is the
-// zero value, which matches any origin.
+// An origin describes the initial state of a cluster. Each member stores a copy. A member that first ran under an older
+// release has the zero value, which matches any origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -51,8 +51,8 @@ func (o origin) encode() []byte {
 	return b
 }
 
-// admit returns an error if another member was created from different data than this one. encoded is the JSON of that
-// member's [origin].
+// admit returns an error if this member and a connecting member were created from different data. The argument is the
+// connecting member's [origin] as JSON.
 func (o origin) admit(encoded string) error {
 	var other origin
 	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
@@ -104,9 +104,9 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	return be.dir.writeOrigin(be.origin)
 }
 
-// checkRestored refuses to start a member that was restored a second time while its cluster kept running. Such a member
-// has forgotten its votes and the writes that it acknowledged. This happens if a volume is lost and an init container
-// repeats the restore.
+// checkRestored refuses to start a member that was restored a second time while its cluster kept running. For example,
+// an init container may repeat the restore after a volume is lost. Such a member has forgotten its votes and the writes
+// that it acknowledged.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
@@ -117,7 +117,8 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	defer cancel()
 	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
 	if err != nil {
-		return ctx.Err() // No member has answered, so assume a new cluster. The result is nil unless ctx has ended.
+		// No member has answered. Assume that the cluster is new and pass the check, unless ctx has ended.
+		return ctx.Err()
 	}
 	self, _ := find(answer.Members, be.id.MemberID)
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {

@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is the time until which mayBeDeposed assumes that another member may have become the sequencer. It is
-	// one election timeout after the last detected pause, as a duration since env.began.
+	// doubtUntil is one election timeout after the process was last found to have been suspended. Until then,
+	// mayBeDeposed assumes that another member may have become the sequencer. The value is a duration since env.began.
 	doubtUntil atomic.Int64
 }
 

@@ -28,7 +28,7 @@ func MakePrivate(dir string) error {
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
 				if filepath.Base(path) == lostAndFound {
-					return filepath.SkipDir // lost+found exists if root is a mount point.
+					return filepath.SkipDir // Skip lost+found, which exists if the walked directory is a mount point.
 				}
 				if err == nil && info.Mode().Type() != fs.ModeSymlink && info.Mode()&OthersMode != 0 {
 					err = os.Chmod(path, info.Mode()&^OthersMode)

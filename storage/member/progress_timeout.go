@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// Requests that may delete many keys have a progress timeout instead of a fixed one. They keep waiting as
-// long as the sequencer makes progress on large requests. A fixed timeout could report a failure for a delete
-// that later succeeds. The context key progressTimeoutKey marks these requests.
+// A request that may delete many keys has no fixed timeout, because a fixed timeout could report a failure for a delete
+// that later succeeds. Instead, the request waits as long as the sequencer makes progress on large requests. The
+// context key progressTimeoutKey marks such a request.
 
 type progressTimeoutKey struct{}
 

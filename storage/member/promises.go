@@ -7,11 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises tells the other members which revision they may serve, by sending them each [revline.Promise] of the
-// sequencer (docs/protocol.md, section 4).
+// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4).
 //
 // A promise holds a revision, and a log index for each group. Once a member has applied those indexes, it has every
-// change up to that revision. A member also compares the indexes with its own to find out how far it lags.
+// change up to that revision, and may serve the revision. A member also compares the indexes with its own to find out
+// how far it lags.
 type promises struct {
 	*env
 	backend *backend
@@ -42,7 +42,8 @@ func (ps *promises) send() {
 	}
 }
 
-// note stores p as the newest [revline.Promise] from the sequencer, unless one from a later epoch has arrived.
+// note records a [revline.Promise] from the sequencer in ps.newest. It ignores p if a promise from a later epoch has
+// already arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()

@@ -36,8 +36,8 @@ const (
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
-	// methodFormats asks a member for the newest data format level that it can read. If the request carries a new
-	// level, the member also records that level. It may be called on any member.
+	// methodFormats asks any member for the newest format level that it can read. If the request carries a new level,
+	// the member also records that level in its data directory.
 	methodFormats
 	// methodTime asks a member for its current time. It may be called on any member.
 	methodTime
@@ -55,7 +55,8 @@ const (
 	methodAudit
 )
 
-// isForSequencer reports whether only the sequencer answers a method. It must agree with serveAsSequencer.
+// isForSequencer reports whether the given peer RPC must be sent to the sequencer. The list of RPCs must match
+// serveAsSequencer.
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,
@@ -98,7 +99,9 @@ func fromRemote(err error) error {
 	case errors.As(err, &remote):
 		switch e := remoteErrors[remote.Code]; {
 		case errors.Is(e, group.ErrStopped):
-			return group.ErrLeaderChanged // Do not return ErrStopped: it would suggest that this member has stopped.
+			// The other member has stopped. Returning ErrStopped would wrongly suggest that the local member has
+			// stopped.
+			return group.ErrLeaderChanged
 		case e != nil:
 			return asSequencer(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
 		}

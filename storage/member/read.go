@@ -23,8 +23,8 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads, and is safe to use during shutdown. It is a [heldReader], wrapped by Config.Through
-	// if that is set.
+	// reader serves clients' reads. It is safe to use during shutdown, because each read holds the databases open (see
+	// [heldReader]). It includes the optional wrapper from Config.Through, such as a cache.
 	reader evaluate.Reader
 	points pointQueue
 }
@@ -32,9 +32,9 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
 // revision includes every write acknowledged before the call.
 //
-// checked is the version of a table, such as the auth table, that the caller checked the request against. Read fails
-// with evaluate.ErrRecordsChanged if this member has applied a newer version by the end of the read. A linearizable
-// read thus detects every change to the table that was acknowledged before the call.
+// The caller may have checked the request against a table, such as the auth table. It passes that table's version as
+// the last argument. Read fails with evaluate.ErrRecordsChanged if this member has applied a newer version by the end
+// of the read. A linearizable read thus detects every change to the table that was acknowledged before the call.
 func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
@@ -67,8 +67,9 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry if a concurrent compaction may have caused the error. The compaction may have deleted versions that the
-		// read needs. It may also have taken effect after a transaction's comparisons, but before its operations.
+		// Retry if a concurrent compaction may have caused ErrCompacted. This can happen in two ways:
+		//   - The compaction passed the revision that was chosen for the read.
+		//   - The compaction took effect between a transaction's comparisons and its operations.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -91,8 +92,9 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// The caller has checked the request against a table, such as the auth table. Fail if that table has changed since.
-	// Test this just before calling w.Begin, or after the read if w.Begin is never called.
+	// The caller has checked the request against one version of a table, such as the auth table. The read must fail if
+	// the table has changed since. Compare the versions just before calling w.Begin, or after the read if w.Begin is
+	// never called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -104,8 +106,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
-		// atHead calls this closure again after ErrCompacted. w still sees no key twice, because that error can occur
-		// only before the first key.
+		// atHead retries this closure after ErrCompacted. The retry cannot deliver a key twice, because Stream returns
+		// that error only before it has delivered any key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
@@ -140,7 +142,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			// The sequencer knows a newer compaction. Also wait for the core group, whose log contains it.
+			// The sequencer has seen a compaction that has not taken effect on this member. Compactions are logged in
+			// the core group, so wait for that group too.
 			groups = groups.With(mvcc.CoreGroup)
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)

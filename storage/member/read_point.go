@@ -78,11 +78,11 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// askMinCoreIndex makes the sequencer include MinCoreIndex in its reply to the peer RPC methodPoint. Older releases
-// send neither askMinCoreIndex nor MinCoreIndex.
+// askMinCoreIndex is an optional field of a methodPoint request. It asks the sequencer to add MinCoreIndex to the
+// reply. Older releases send neither field.
 //
-// methodPoint asks for the [revline.Point] of a linearizable read. Its encoding is part of the protocol between
-// members. All fields are uvarints:
+// methodPoint is the peer RPC that fetches the [revline.Point] for a linearizable read. Its encoding is part of the
+// protocol between members. All fields are uvarints:
 //
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]

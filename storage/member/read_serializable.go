@@ -27,9 +27,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// If possible, read at the highest revision that this member may have reported, so that clients do not see the
-	// revision decrease. The read need not wait if the requested groups have applied every change up to that revision,
-	// even if other groups lag. That is often true on a former sequencer, which has applied every write that it
+	// Prefer the highest revision that clients may have seen from this member, so that they do not see the revision
+	// decrease. The read can use that revision at once if the requested groups have applied every change up to it.
+	// Other groups may lag. A former sequencer often meets this condition, because it has applied every write that it
 	// acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {

@@ -92,8 +92,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. After a timeout, the caller would retry and get a later log index to wait for, so a
-	// lagging member might never catch up.
+	// Wait without a timeout. A timeout would make the caller retry, and each retry would wait for a later log index. A
+	// lagging member might then never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

@@ -152,7 +152,8 @@ func (rc *reconfig) begin(ctx context.Context) error {
 
 func (rc *reconfig) end() { <-rc.changeSem }
 
-// serveChange runs at the sequencer, and makes the change that reconfig.request has sent.
+// serveChange carries out a membership change that a member has requested with reconfig.request. It runs at the
+// sequencer.
 func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, error) {
 	var change memberChange
 	if err := json.Unmarshal(payload, &change); err != nil {
@@ -208,14 +209,15 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // commitExtraEntry proposes an empty entry in each group after a membership change, and waits until the entries are
 // applied. It gives up after an election timeout.
 //
-// A member saves its commit index whenever it appends an entry. So each member that has the extra entry still knows
-// after a crash that the change is committed. Even if all members crash right after the change is acknowledged, any
-// majority of the new membership can then elect a leader.
+// A member saves its commit index whenever it appends an entry. So the empty entry makes the members record on disk
+// that the membership change is committed. Any majority of the new membership can then elect a leader, even if all
+// members crash right after the change is acknowledged.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Do not propose the empty entry in two cases:
+	// The extra entry makes sure that any majority still knows after a crash that the membership change is committed.
+	// Skip the entry in two cases:
 	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
-	//   - There is no quorum, for example because an added member has not started yet. The entry cannot commit.
-	//     Acknowledge the change now, as etcd does, before this member loses its leadership.
+	//   - There is no quorum, for example because an added member has not started yet. The entry could not commit.
+	//     Acknowledge the membership change now, as etcd does, before this member loses its leadership.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -379,7 +381,9 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 			return group.ErrLeaderChanged
 		}
 		if ctx.Err() != nil {
-			return rc.cause(ctx) // The caller may already have reported a failure, so do not propose the change.
+			// Do not propose the change after ctx has ended. The client may already have been told that the change
+			// failed.
+			return rc.cause(ctx)
 		}
 		propose()
 		if err := rc.await(ctx, changed, rc.cfg.TickInterval); err != nil {
@@ -394,8 +398,9 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// First wait for any membership change that is still pending in core's log. If it is a removal, the other
-			// groups may have dropped the member already, and copying core's current replicas would add it back.
+			// First wait for any membership change that is pending in core's log. During a pending removal, core still
+			// lists a member that the other groups may have dropped already. reconcileReplicas would add that member
+			// back to those groups.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

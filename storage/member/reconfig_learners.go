@@ -66,8 +66,8 @@ type caughtUpRequest struct {
 	Learner uint64 `json:"learner"`
 }
 
-// askCaughtUp is like inSync, but checks only one group. It asks the group's leader, because only the leader
-// tracks the learner's progress.
+// askCaughtUp returns ErrLearnerNotReady if a learner has not caught up in one raft group. It asks the group's leader,
+// because only the leader tracks the learner's progress.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {

@@ -91,8 +91,9 @@ func (m *Member) recordsChanged(tables []string) {
 	m.records.changed.notify()
 }
 
-// Records returns this member's copy of a table of cluster records. The version counts the table's changes. The caller
-// must not modify the rows. Records fails only if the disk has failed or the member has stopped.
+// Records returns this member's copy of a table of cluster data, such as users or alarms. It also returns the table's
+// version, which counts the changes to the table. The caller must not modify the rows. The call fails only if the disk
+// has failed or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }
@@ -123,9 +124,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The read below may return stale rows if the core group is applying a change to the table. Such rows do not stay
-	// in the cache, because the group invalidates the table after the change. The invalidation needs rs.mu, which the
-	// caller holds, so it runs only after the rows are cached.
+	// If the core group is applying a change to the table, this function may cache stale rows. They do not stay in the
+	// cache, because the group invalidates the cached table after the change. The invalidation cannot come too early:
+	// it needs rs.mu, which the caller holds until the rows are cached.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

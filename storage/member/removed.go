@@ -31,10 +31,10 @@ func (ms *membership) load() error {
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
 	// Flush the state before refusing a removed member's connections, so that the removal is durable in every group.
-	// Once refused, that member stops, and can no longer help any group to commit the removal.
+	// A refused member stops, and can no longer help any group to commit the removal.
 	//
-	// Do not flush while a group still needs the removed member. The flush would erase that member's address from disk,
-	// so the group could not reach it after this member restarts.
+	// Do not flush earlier, while a group still needs the removed member. The unflushed state already lacks the removed
+	// member's address. After a flush and a restart, the group could no longer reach the removed member.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -63,8 +63,9 @@ func (ms *membership) load() error {
 	return nil
 }
 
-// stillNeeded returns the removed members that a local group still lists as replicas. If this member is not a voter,
-// stillNeeded returns all removed members.
+// stillNeeded returns the removed members that must still be allowed to connect. A removed member is needed while any
+// group's raft configuration on this member lists it. If this member is not a voter, all removed members count as
+// needed.
 func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
 	for _, r := range ms.backend.replicas {
@@ -90,8 +91,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load to finish. That call may have read an outdated raft configuration, and so still
-	// allow a removed member to connect. refusesAll must then return false, so that its caller runs ms.load again.
+	// Wait for any running ms.load to finish. It may have read an outdated raft configuration, and may therefore leave
+	// a removed member out of ms.refused. The check below must see that result, so that the caller runs ms.load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

@@ -19,7 +19,7 @@ import (
 
 // RestoreConfig specifies a backup and the member to create from it.
 type RestoreConfig struct {
-	// File is a snapshot in etcd's format. Files is a backup in a repository. Exactly one must be set.
+	// Set exactly one of File (a snapshot in etcd's format) and Files (a backup in a repository).
 	File  *snapshot.File
 	Files *BackupFiles
 	// Dir is the data directory to create. It must be missing or empty.
@@ -31,7 +31,7 @@ type RestoreConfig struct {
 	PeerURLs       []string
 	InitialCluster string
 	ClusterToken   string
-	// Routes must equal the backup's routes if the restore is from a repository (RestoreConfig.Files).
+	// Routes assigns keys to groups. A restore from a repository (Files) must use the same routes as the backup.
 	Routes *route.Table
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
@@ -166,10 +166,12 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// Refuse a broken symbolic link, because the cleanup must not remove it. Such a link is listed in its parent
-	// directory, but Stat fails on it.
+	// A broken symbolic link looks like a missing directory, so the cleanup of a failed restore would remove it. Refuse
+	// such a link. It is listed in its parent directory, but Stat fails on it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		if _, err := fsys.Stat(top); err != nil { // Stat succeeds if another process has just created the path.
+		// Call Stat again: the listed name may be a directory that another process has just created, and not a broken
+		// link.
+		if _, err := fsys.Stat(top); err != nil {
 			return nil, errBrokenLink(top)
 		}
 	}
@@ -210,7 +212,8 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 		default: // Report only the first failure.
 		}
 	}
-	// Use a separate goroutine. Calls to a failed database may never return, and some disk failures make Pebble panic.
+	// Restore the rows on a separate goroutine, so that this function can return an error if the disk fails. After a
+	// disk failure, a call to Pebble may block forever or panic.
 	go func() {
 		defer func() {
 			if p := recover(); p != nil {

@@ -23,8 +23,8 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail lets HashKV return the hash at the last compacted revision, although the versions that it covers may have
-	// been deleted (see [mvcc.HashTail]). It is nil if there has been no compaction since the member started.
+	// tail lets HashKV return the hash at the last compacted revision, even after the scrubber has deleted some of the
+	// hashed versions (see [mvcc.HashTail]). It is nil if there has been no compaction since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
 	// progressed is notified whenever the scrubber may have deleted more compacted versions.
 	progressed notifier

@@ -65,8 +65,9 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method at the sequencer. If the sequencer is lost meanwhile, call returns group.ErrLeaderChanged, and the
-// outcome is unknown. Idempotent methods should use sequencerLink.ask instead.
+// call runs an RPC method on the sequencer. If the sequencer is lost during the RPC, call returns
+// group.ErrLeaderChanged, and the method might or might not have run. For idempotent methods, use sequencerLink.ask
+// instead.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)

@@ -20,7 +20,8 @@ const startedName = "STARTED"
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {
-		// Do not use replaceFile: all its calls share one temporary file, and RaiseFormats may call it concurrently.
+		// Do not use replaceFile here. RaiseFormats may call replaceFile concurrently, and both calls would use the
+		// same temporary file.
 		err = errors.Join(d.writeFile(startedName, nil, true), engine.SyncDir(d.fs, d.dir))
 	}
 	if err != nil {
@@ -29,8 +30,9 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the directory has lost data that it is known to have held. Both arguments describe
-// the core group: how far its state has been applied, and whether it has a log.
+// CheckNotLost returns an error if the data directory is empty although the member has run before, or if restored data
+// is missing from it. The first argument is the core group's applied position. hasLog reports whether the core group
+// has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

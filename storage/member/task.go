@@ -8,8 +8,8 @@ import (
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
 var errDatabaseFailed = errors.New("member: the database has failed")
 
-// task runs a function on a separate goroutine, so that the caller survives a disk failure. A call to a failed database
-// may terminate its goroutine, and a call to a hanging disk may block forever.
+// task runs a function on a separate goroutine, so that the caller survives a disk failure. A failed database may
+// terminate any goroutine that calls it, and a hanging disk may block a goroutine forever.
 type task struct {
 	// done is closed when the function has ended. Read err only after that.
 	done chan struct{}

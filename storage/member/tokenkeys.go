@@ -27,7 +27,8 @@ type tokenKeys struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
 	own []tokenKey
-	// others holds the keys last received from each other member. Each list starts with that member's signing key.
+	// others maps a peer's member ID to the token keys last received from that peer. The peer's signing key comes
+	// first.
 	others map[uint64][][]byte
 }
 
@@ -43,7 +44,8 @@ const (
 	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
 	// tokenKeyLife.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long a new key is offered to the other members before it signs tokens.
+	// tokenKeyAhead is the delay between creating the next key and signing tokens with it. The delay gives the other
+	// members time to fetch the key.
 	tokenKeyAhead = time.Hour
 	// tokenKeyInterval is how often a member fetches the other members' keys.
 	tokenKeyInterval = 10 * time.Minute
@@ -100,7 +102,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys reports whether all current and future members support token keys.
+// HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key. If so,
+// all members support such keys, including members that join later.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
 // loop renews this member's keys, and fetches the keys of the other members. It also fetches each member's
@@ -123,8 +126,8 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// fetch fetches the token keys of another member. If that member runs Pebbledash's first release, it does not implement
-// the peer RPC methodTokenKeys and has no keys.
+// fetch fetches and stores another member's token-signing keys. A member that runs Pebbledash's first release rejects
+// the RPC, and is recorded as having no keys.
 func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

@@ -78,7 +78,7 @@ func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// wake makes loop look for missing tombstones.
+// wake signals tombstoneWriter.loop to write any tombstones that bulk deletes have deferred.
 func (tw *tombstoneWriter) wake() {
 	select {
 	case tw.due <- struct{}{}:

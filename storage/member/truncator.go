@@ -18,9 +18,9 @@ type truncator struct {
 
 // These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
 //
-// A check that finds a long log flushes the state early, so that the log can be truncated. A flush costs several syncs,
-// and creates a table that Pebble must compact, so the checks are infrequent. A busy cluster needs no early flush,
-// because its memtable soon fills up.
+// If a log is too long, the check forces a flush of the state's memtable, so that the log can be truncated. The checks
+// are infrequent because a flush is costly: it takes several syncs, and adds an sstable for Pebble to compact. A busy
+// cluster needs no forced flush, because its memtable soon fills up.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -122,9 +122,9 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that were held for lagging replicas and are no longer needed. If a group
-// still holds more than Config.HeldLogBytes, updateLaggards stops holding entries for its slowest replicas until the
-// rest fits.
+// updateLaggards releases the log entries that were held for lagging replicas and are no longer needed. It also limits
+// each group's held entries to Config.HeldLogBytes. To meet that limit, it stops holding entries for the slowest
+// replicas first.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -95,9 +95,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // applied every write that was acknowledged in earlier epochs.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// The caller may have checked the request against a table of records, such as the auth table. Fail if that
-		// table has changed since then. Check on every attempt, because counting the keys to delete (wp.count) between
-		// attempts may take a long time.
+		// Fail if the request was checked against a table of records, such as the auth table, that has since changed.
+		// Compare the table version before every attempt, because wp.count may take a long time between attempts.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -133,12 +132,12 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is how long a delete request waits before it counts its keys again. It waits only if the last count
-// failed with mvcc.ErrUnsettled.
+// unsettledPause is the delay before another attempt to count the keys that a large delete would remove. It applies
+// after [mvcc.ErrUnsettled], which means that a large write or a compaction prevented the count.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a large delete request would remove. Evaluation has refused the request with u, because it
-// needs these counts. The caller retries the request with them.
+// count counts the keys that a large delete request would remove. The evaluator needs these counts, and has asked for
+// them by returning the error u. The caller then retries the request with the counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

@@ -24,8 +24,8 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch, and reports whether it did. If the caller checked the request against a table of
-// records, such as the auth table, checked is the version of that table.
+// Add adds a request to the batch, and reports whether it did. If the caller has checked the request against a table of
+// records, such as the auth table, it passes that [TableVersion]. Otherwise it passes the zero value.
 //
 // Add returns false in these cases, and the caller must then use [Member.Do]:
 //   - The request is not a put, a delete or a transaction.
@@ -115,5 +115,5 @@ func (m *Member) ObserveWrite(p *group.Proposal) {
 	m.metrics.endWrite(p.Op, res, err)
 }
 
-// ObserveAbandonedWrite updates the metrics for a write in a WriteBatch whose caller has stopped waiting.
+// ObserveAbandonedWrite updates the metrics when a caller stops waiting for a write from a WriteBatch.
 func (m *Member) ObserveAbandonedWrite() { m.metrics.endWrite(nil, nil, context.Canceled) }

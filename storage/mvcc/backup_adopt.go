@@ -47,14 +47,14 @@ type adopter struct {
 // a.At. Its cost grows with the number of changes after a.At, not with the number of keys.
 //
 //  1. It drops the versions after a.At, their rows in the revision index, and the timestamps of those
-//     revisions. Each affected key is attached again to the lease that it had at a.At.
+//     revisions. Each affected key gets back the lease that it had at a.At.
 //  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last multi-group
 //     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
-//     counts and the progress of [Store.Scrub] in deleting compacted versions.
-//  3. It keeps the checkpoint's leases, because leases have no revision. A key may refer to a lease that
-//     was revoked after a.At, because step 1 brought the key back or because the key's group lagged.
-//     Adopt recreates such a lease with a minimal TTL, so that the key expires. Snapshots in etcd's
-//     format do the same (see noteLease in storage/snapshot).
+//     counts, and the progress of [Store.Scrub].
+//  3. It keeps the checkpoint's leases, because leases have no revision. A key may still refer to a lease
+//     that was revoked after a.At. This happens if step 1 brought the key back, or if the key's group
+//     lagged. Adopt recreates such a lease with a minimal TTL, so that the key expires. Snapshots in
+//     etcd's format do the same (see noteLease in storage/snapshot).
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -110,7 +110,8 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group performs steps 1 and 2 of Adopt for one group.
+// group drops one group's versions that are newer than the backup, and the group's metadata from the old cluster.
+// See steps 1 and 2 of [Adopt].
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
@@ -132,7 +133,8 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			// applied.Written counts only the bytes of fully applied raft entries (see long_entry.go).
+			// Subtract the dropped version's size only if its raft entry was fully applied. applied.Written does not
+			// include the bytes of a partly applied entry (see long_entry.go).
 			applied.Written -= freed
 		}
 		return errors.Join(err, ad.maybeCommit())
@@ -153,8 +155,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// applied.Written, the total size of all versions ever written, already counts every tombstone of the bulk
-		// delete d. Subtract the tombstones that were never written.
+		// The size of all tombstones of the bulk delete d was added to applied.Written in advance. Subtract the size of
+		// the tombstones that are still unwritten.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -171,8 +173,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach deletes the stale lease attachments ('a' rows) of d.Lease, which remain because the bulk delete d has not
-// finished. It keeps a row if the key is still attached to d.Lease at the backup's revision.
+// detach finishes the cleanup of an interrupted bulk delete d: it deletes the stale lease attachments ('a' rows) of
+// d.Lease. It keeps a row if the key is still attached to that lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -212,8 +214,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key had a lease at the backup's revision (ad.At), attach the key to that lease again. If the deleted
-	// version had the same lease, the code above has just removed this attachment ('a' row).
+	// Attach the key to the lease that it had at the backup's revision (ad.At), if any. The code above removes that
+	// attachment if it drops a later version with the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -221,8 +223,9 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core drops the old cluster's members, and the records that ad.Keep rejects (part of step 2 of [Adopt]). Only the core
-// group stores these. The method also writes the new closed revision ([Store.Closed]) and compacted revision.
+// The core method performs the part of [Adopt] that concerns only the core group. It drops the old cluster's members,
+// and the records that ad.Keep rejects (step 2). It also writes the new closed revision ([Store.Closed]) and compacted
+// revision.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -244,8 +247,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// The leases method performs step 3 of [Adopt] for group g. If a key refers to a lease that has been revoked, it
-// recreates the lease with a minimal TTL, so that the key expires.
+// The leases method repairs the leases that group g's keys refer to (step 3 of [Adopt]). A revoked lease is recreated
+// with a minimal TTL. Its keys are then deleted when it expires.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
@@ -267,7 +270,7 @@ func (ad *adopter) leases(g GroupID) error {
 			return nil
 		}
 		// Write the 'j' row, which records in the core group that group g may attach keys to this lease. The row can be
-		// missing even if the lease exists, because the original lease may have been revoked and its ID reused.
+		// missing even if the lease exists: revoking a lease deletes the row, and a new lease may then reuse the ID.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

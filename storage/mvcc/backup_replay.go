@@ -12,11 +12,11 @@ import (
 // Replay brings a restored backup forward by applying the changes that were made after it. It is not safe for
 // concurrent use.
 //
-// Call [Adopt] twice: before the replay, to prepare the backup's state, and after [Replay.Finish], with the new
+// Call [Adopt] before the replay, to prepare the backup's state. After [Replay.Finish], call Adopt again with the new
 // revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows writes the replayed versions in batches, and counts the bytes written to each group. [Replay.stores] moves
-	// these counts into each group's Applied.Written.
+	// rows is the batch writer for the replayed versions. It also counts the bytes written to each group. The method
+	// [Replay.stores] adds each count to the group's Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -29,8 +29,8 @@ func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID
 	return r
 }
 
-// Version adds a version of a key to the restored state. Its revision must be higher than those of all versions added
-// earlier.
+// Version adds v, a version of a key, to the restored state. Versions must be added in strictly ascending order of
+// revision.
 func (r *Replay) Version(v *Version) error {
 	if err := r.rows.Version(v); err != nil {
 		return err
@@ -165,8 +165,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay, and deletes stale lease attachments ('a' rows). If a key refers to a lease that is
-// missing from the store but listed in laterLeases, Finish adds that lease to the store.
+// Finish completes the replay. It deletes the outdated rows that attach keys to leases. If a key's lease is missing
+// from the store, Finish adds it from laterLeases, provided that it is listed there.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

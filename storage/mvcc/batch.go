@@ -20,15 +20,16 @@ type Batch struct {
 	// one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written counts the bytes that earlier Pebble batches have written, if a log entry is too large for one batch.
+	// A very large log entry is written in several Pebble batches. written counts the bytes of the batches that are
+	// already committed.
 	written int
 	out     Outcome
 	next    Applied
 	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
 	// may have.
 	main, sub int64
-	// time is the timestamp to store with the next revision in the log entry, in Unix milliseconds. It is 0 if there is
-	// none to store.
+	// time is a timestamp from the log entry, in Unix milliseconds. The batch stores it with the entry's next revision.
+	// It is 0 if no timestamp is pending.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -36,8 +37,8 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds lease attachments ('a' rows) whose deletion is postponed, because a BulkDelete might still need
-	// them. Commit deletes the ones that no BulkDelete needs.
+	// detached is the set of lease attachments ('a' rows) whose deletion is postponed until Commit. A BulkDelete might
+	// still need these rows to find a lease's keys. Commit deletes only the rows that no BulkDelete needs.
 	detached map[string]struct{}
 	// staged holds the pieces of a split entry that have arrived so far. An entry is split if it is too long for the
 	// raft log (see staged.go).
@@ -306,7 +307,8 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision returns an error unless rev may follow the previous change. It records rev as the latest change.
+// checkRevision checks that rev is a valid revision, and that its sub-revision is at least b.sub. It then advances
+// b.sub past rev.Sub.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.sub || rev.Sub > maxSub {
 		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
@@ -360,9 +362,8 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision records the latest decision. A decision is the log entry in which the core group commits a multi-group
-// change. The second argument holds the change's encoded effects on the other groups. [Store.Decision] returns the
-// recorded values.
+// SetDecision records the ID of the latest decision, and its encoded effects on the groups other than core. A decision
+// is the log entry in which the core group commits a multi-group change. [Store.Decision] returns the recorded values.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
@@ -448,9 +449,9 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes or b.detached rows. Those rows attached keys to leases, and their
-// deletion was postponed. commitBulk deletes each of them, unless an unfinished BulkDelete needs the row to find the
-// lease's keys.
+// commitBulk commits a batch that has BulkDeletes, or has postponed the deletion of lease attachments (b.detached). A
+// lease attachment is a row that links a key to its lease. commitBulk deletes the attachments in b.detached, except
+// those that an unfinished BulkDelete needs to find a lease's keys.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
@@ -475,9 +476,9 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// commitMu keeps WriteTombstones from running during the commit. The lock is unnecessary if no BulkDelete is
-	// pending, because WriteTombstones then has nothing to write. No BulkDelete can become pending during the commit,
-	// because only this goroutine adds them.
+	// commitMu keeps WriteTombstones from running during the commit. The lock is needed only while a BulkDelete is
+	// pending, because WriteTombstones has no work otherwise. Checking once is enough: only this goroutine adds
+	// BulkDeletes.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

@@ -74,7 +74,7 @@ type bulkDelete struct {
 	// The fields below record the progress. To write them, hold both Store.scrubMu and Store.commitMu. To read
 	// them, hold either lock.
 	written      int64  // number of tombstones written so far
-	writtenBytes int64  // total key length of the written tombstones
+	writtenBytes int64  // total size of the keys whose tombstones are written
 	at           []byte // tombstones are written up to and including this key
 }
 
@@ -104,7 +104,8 @@ func (bd bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int6
 	return false, nil
 }
 
-// deletesHead reports whether a BulkDelete at or before revision upTo deletes the version of key whose metadata is h.
+// deletesHead reports whether a BulkDelete in bd deletes a version of key. h is that version's metadata. BulkDeletes
+// with a revision greater than upTo are ignored.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
 	return bd.next(key, h, upTo) != 0
 }
@@ -123,14 +124,14 @@ func (bd bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in bd may need the lease attachment ('a' row) of the given lease and key. A
+// mayUseRow reports whether a BulkDelete in bd may need the row that attaches key to lease (an 'a' row). A
 // BulkDelete that revokes a lease reads these rows to find the lease's keys.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether a BulkDelete in bd still needs the row that attaches key to lease. Unlike mayUseRow, it ignores
-// a BulkDelete that has already processed key.
+// The needs method reports whether a BulkDelete in bd still needs the lease attachment ('a' row) of the given lease and
+// key. Unlike mayUseRow, it ignores a BulkDelete that has already processed the key.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -139,8 +140,8 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether a BulkDelete in bd may have deleted key while the key was attached to lease. If so,
-// the key's lease attachment (its 'a' row) may be stale.
+// mayDetach reports whether a BulkDelete in bd could have deleted key while the key was attached to the given lease. If
+// so, the row that attaches the key to that lease (its 'a' row) might be stale.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -185,8 +186,8 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// A raft snapshot has just replaced the rows, and may have brought BulkDeletes that are missing from the
-		// pending list read above. Try again.
+		// A raft snapshot has replaced the rows since the call of s.pending. The result of that call may lack the
+		// snapshot's BulkDeletes, so try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}
@@ -243,7 +244,9 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	b.store.noteBulk(d) // Raise [Store.LastBulk] now, so that it covers this bulk delete before the batch is committed.
+	// Update [Store.LastBulk] before the batch is committed, so that it is never below the revision of a committed bulk
+	// delete.
+	b.store.noteBulk(d)
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }

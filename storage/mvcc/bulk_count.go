@@ -86,8 +86,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// s.Compacted() may exceed s.Revision() if the latest changes were in other groups. Returning s.Compacted() is
-	// safe, because a compaction takes effect only after all earlier changes are applied.
+	// s.Compacted() may exceed s.Revision() if the latest changes were in other groups. The compacted revision is fully
+	// applied too, because a compaction takes effect only after all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -188,7 +188,8 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 // changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	n.At = s.head() // Read the revision before calling ChangedSince, so that the call finds every change up to n.At.
+	// Set n.At before calling ChangedSince. Otherwise ChangedSince could miss a change at or below n.At.
+	n.At = s.head()
 	keys := map[string]struct{}{}
 	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
 	// because processing one change costs about as much as scanning sixteen keys.

@@ -24,7 +24,7 @@ type bulkKeys struct {
 	attached *engine.Iterator
 	// data looks up the versions of each attached key. It is set only if the bulk delete removes a lease's keys.
 	data *engine.Iterator
-	// earlier holds the pending bulk deletes that have a lower revision than the one being iterated (bulkKeys.d).
+	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes
 	begun   bool
 	// visitSpared makes the iterator visit every key attached to the lease being revoked, including the keys that the
@@ -39,10 +39,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of d that have no tombstone yet. It clones the given engine iterator, and
-// so reads the same state of the database.
+// bulkKeys returns an iterator over the keys that d deletes and that have no tombstone yet. It clones the given engine
+// iterator, and so reads the same state of the database.
 //
-// REQUIRES: pending includes every BulkDelete before d that still lacks tombstones in that state.
+// REQUIRES: if a BulkDelete before d still lacks tombstones in that state, it is listed in pending.
 func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
 	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
 }
@@ -56,7 +56,7 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn returns an iterator over the keys in span that d deletes. See [Store.bulkKeys] for the other parameters.
+// bulkKeysIn is like [Store.bulkKeys], but iterates over the keys that d deletes within the given span.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -173,8 +173,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: s.scrubMu blocks the ingest of a raft snapshot ([Ingest.Commit]), Scrub and other calls of WriteTombstones.
-	// While it is held, only this call can remove a BulkDelete from s.pending().
+	// NB: holding s.scrubMu keeps out Scrub, [Ingest.Commit] and concurrent calls of WriteTombstones. So no other
+	// goroutine can remove a BulkDelete from s.pending() until this function returns.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
@@ -191,9 +191,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: when d deletes a lease's keys, s.commitMu must be held from this scan until d.at (the last key processed)
-		// is updated. The reason is that Batch.Commit reads d.at when it detaches a key from the lease, to decide
-		// whether d still needs the key's lease attachment, its 'a' row (see bulkDeletes.needs).
+		// NB: to delete a lease's keys, hold s.commitMu from this scan until the scan position (d.at) is updated.
+		// Batch.Commit reads that position when it detaches a key from the lease. If the scan has not reached the key
+		// yet, Batch.Commit must keep the row that attaches the key to the lease (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -250,8 +250,9 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes tombstones for the next batch of d's keys. It skips any key that d does not delete (see
-// bulkKey.spared). exhausted must be set if this is d's last batch. laterDeletes holds the pending BulkDeletes after d.
+// writeTombstones writes the tombstones for keys, the next batch of the bulk delete d. It skips any key that d does not
+// delete (see bulkKey.spared). laterDeletes holds the pending BulkDeletes after d. The last argument must be true for
+// d's final batch.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {
@@ -286,8 +287,10 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted deletes the lease attachments ('a' rows) of the given keys. It keeps a row if a later BulkDelete may
-// need it to find the key, or if the key was put again with the same lease.
+// detachDeleted deletes the rows that attach the given keys to their leases ('a' rows). It keeps a key's row in two
+// cases:
+//   - A later BulkDelete revokes the lease, and may need the row to find the key.
+//   - The key was put again with the same lease.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -334,8 +337,8 @@ func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied in
 	// Check the key's versions, newest first, and stop after the first one that is fully applied.
 	//
 	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
-	// The rest of that entry may contain a BulkDelete that needs the lease attachment of an older version. Such a
-	// BulkDelete is not in the pending list yet (TestTombstonesAmidLongEntry).
+	// The rest of that entry may contain a BulkDelete that the store does not know yet. That BulkDelete may need the
+	// row that attaches an older version to the lease (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -67,8 +67,8 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	}
 	defer w.close()
 	var main int64
-	// nextIs reads the next stored change. It reports whether the change has revision main and a key in [first, last],
-	// and whether its encoded version equals record.
+	// nextIs reads the next stored change, and reports whether it is the expected one. The change must have the
+	// expected main revision, a key in the range [first, last], and the given encoded record.
 	nextIs := func(first, last, record []byte) bool {
 		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
 			return false

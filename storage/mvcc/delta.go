@@ -12,8 +12,8 @@ type Delta struct{ w *walk }
 // OpenDelta pins a view of the versions whose main revision is in [from, to]. If a bulk delete in that range
 // still lacks tombstones, ok is false; the caller must then call FinishDeletes and try again.
 //
-// NB: the view may lack versions below the compacted revision. Compactions may run concurrently, so check the
-// compacted revision only after OpenDelta has returned.
+// NB: the view may lack versions below the compacted revision. A concurrent compaction can raise that revision, so the
+// caller must read it after OpenDelta has returned.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
 	w, err := newWalk(ctx, stores, Span{}, from, to)
 	if err != nil {
@@ -32,7 +32,8 @@ func (d *Delta) Next() bool { return d.w.next() }
 // Revision returns the revision of the current version, without reading its value.
 func (d *Delta) Revision() Revision { return d.w.rev }
 
-// Read fills v with the current version. Its key and value are valid until the next call of a method.
+// Read fills v with the version at the iterator's position. The key and value in v are valid until the next method call
+// on d.
 func (d *Delta) Read(v *Version) error {
 	rec, err := d.w.record()
 	if err != nil {

@@ -42,7 +42,7 @@
 //	'n' record table, 0x00, name          see records.go
 //	's' staged number (8)                 a piece of an incomplete entry
 //	't' time   main (8)                   when that revision was made (times.go)
-//	'b' bulk   main (8), sub (4)          see bulk.go; while some of its tombstones are missing
+//	'b' bulk   main (8), sub (4)          a bulk delete with unwritten tombstones (bulk.go)
 //
 // The layout is part of the file format, and should not be changed.
 //
@@ -59,8 +59,8 @@
 //     Compacted again after it has opened its view.
 //  4. A tombstone at exactly the compacted revision is kept until the next compaction, so that a watch
 //     that starts at that revision delivers the deletion, as in etcd.
-//  5. An 'a' row exists if the newest version of its key is attached to the lease. Otherwise it exists only
-//     while a pending bulk delete covers the key, and readers skip it.
+//  5. A key has an 'a' row if its newest version is attached to a lease. A stale 'a' row remains only
+//     while a pending bulk delete covers the key. Readers skip stale rows.
 //
 // Reads may run concurrently with each other and with a Batch. One goroutine applies batches, and
 // one runs Scrub. Any goroutine may call WriteTombstones.

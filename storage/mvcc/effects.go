@@ -86,7 +86,7 @@ func (e *Effects) Delete(sub int64, key []byte, leaseBefore int64) {
 	e.num(leaseBefore)
 }
 
-// Time records the time at which the next revision in e was created, in Unix milliseconds.
+// Time adds a timestamp, in Unix milliseconds. It is the creation time of the revision that follows in e.
 func (e *Effects) Time(ms int64) {
 	e.kind(effectTime)
 	e.num(ms)

@@ -13,16 +13,16 @@ import (
 )
 
 // If a replica needs log entries that have been truncated, it receives its group's rows instead. An Export packs the
-// rows into chunks, and an Ingest on that replica consumes the chunks.
+// rows into chunks, and an Ingest on that replica consumes the chunks. There are two kinds of chunk:
 //
 //	rows   1 | key length | key | value length | value | ... | checksum (4)
 //	end    2 | number of rows (8) | checksum (4)
 //
 // The lengths are varints, and the rows are in key order across all chunks. The checksum is the CRC-32C of all chunks
-// so far, without their checksums, so a missing, repeated or foreign chunk is detected at once. The format is part of
-// the protocol between members, and should not be changed; a kind of chunk may be added.
+// so far, without their checksums. So the receiver notices at once if a chunk is missing, repeated, or from another
+// export. The format is part of the protocol between members, and should not be changed; a kind of chunk may be added.
 //
-// The rows that describe the member rather than the group, metaClosed and metaRestored, are omitted.
+// An Export omits the rows metaClosed and metaRestored, because they describe the member and not the group.
 const (
 	chunkRows = 1
 	chunkEnd  = 2
@@ -108,7 +108,7 @@ func (e *Export) get(key []byte) ([]byte, error) {
 	return append([]byte{}, v...), err
 }
 
-// Applied returns how far the log has been applied in the view.
+// Applied returns the applied log position of the exported state.
 func (e *Export) Applied() Applied { return e.applied }
 
 // ConfState returns raft's configuration in the view, nil if there is none.

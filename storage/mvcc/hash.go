@@ -26,9 +26,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at one revision, which
-// it returns as maxCompacted. That revision is the maximum of the compacted argument and the stores' compacted
-// revisions.
+// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at the same revision,
+// maxCompacted. This is the highest compacted revision of any store, or the last argument if that is higher.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -44,9 +43,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// As in etcd, a version at or below the compacted revision is hashed only if it is still live at a certain
-	// revision, the anchor. The anchor is normally rev. If no key exists at rev, the anchor is the compacted
-	// revision.
+	// As in etcd, hash a version at or below the compacted revision only if that version is still live at rev. If the
+	// store is empty at rev, use the compacted revision for this test instead.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -93,11 +91,12 @@ type hasher struct {
 	buf  []byte
 }
 
-// newHasher returns a hasher that begins with the name of etcd's bucket, as etcd's hash does.
+// newHasher returns a hasher that has already hashed "key", the name of etcd's key bucket. etcd's hash starts the same
+// way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes that w iterates over. It skips a change at or below the compacted revision, unless the
-// change is a put that is still its key's newest version at the anchor revision.
+// addAll hashes the changes that w iterates over. At or below the compacted revision, it hashes only the puts that are
+// still live at the revision given as anchor. [HashKV] explains how that revision is chosen.
 func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -2,11 +2,12 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at revision To even after a compaction at To, as etcd does. It holds the
-// checksum of the changes in (From, To], computed before [Store.Scrub] deletes any of them.
+// HashTail lets a member report the hash at the compacted revision, as etcd does. It holds the checksum of the changes
+// between the previous compaction and the new one. The checksum is computed before [Store.Scrub] deletes any of these
+// changes.
 //
-// The hash at To also covers the older versions that are still live at To. These versions survive the compaction, so
-// [HashTail.HashKV] reads them from the stores.
+// The hash also covers older versions that are still live at the compacted revision. These versions survive the
+// compaction, so [HashTail.HashKV] reads them from the stores.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -15,15 +16,15 @@ type HashTail struct {
 	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
 	sum  uint32
 	size int64
-	// isFullHash is set if sum is the complete hash at revision To, including the versions up to revision From. This
-	// happens if no key exists at revision To. etcd's hash then includes old versions that the compaction will delete,
-	// so [NewHashTail] must hash them in advance.
+	// isFullHash is set if sum is the complete hash at revision To, not just the checksum of the changes in (From, To].
+	//
+	// [NewHashTail] computes the complete hash if no key exists at To. In that case etcd's hash also covers the
+	// versions that were live at From. These versions cannot be read later, because the compaction at To deletes them.
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. It returns nil if
-// [Store.Scrub] has already deleted some of these changes. This can happen if the member restarts while it deletes
-// compacted versions.
+// NewHashTail hashes the changes from the previous compaction up to the given revision of a new compaction. It returns
+// nil if [Store.Scrub] has already deleted some of these changes, for example in a scrub that a restart interrupted.
 //
 // REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -54,7 +55,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	return t, err
 }
 
-// areScrubbed reports whether every store has deleted its compacted versions exactly up to rev (see [Store.Scrubbed]).
+// areScrubbed reports whether [Store.Scrubbed] equals rev for every store. A store that has scrubbed beyond rev makes
+// the result false.
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
 		s.scrubMu.Lock()
@@ -68,7 +70,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 }
 
 // HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It hashes the
-// remaining versions up to t.From, and joins the result with the saved checksum of the later changes.
+// versions up to t.From that the compaction has kept. It then appends t.sum, the checksum of the changes in (t.From,
+// t.To].
 //
 // compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
@@ -80,7 +83,8 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 		return 0, err
 	}
 	defer w.close()
-	// If a later compaction has passed t.To, the iteration may miss versions that the hash needs.
+	// The hash is computed at revision t.To. A compaction above that revision may have removed versions that the hash
+	// needs.
 	if compactedIn(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}

@@ -29,17 +29,17 @@ const maxTableBytes = 64 << 20
 //     the scrubbed revision of the new rows with a lower one.
 //  2. Commit prepares readers for the new rows. The store starts to refuse reads below [Ingest.Scrubbed], because
 //     the new rows may lack older versions. That is allowed, because a committed compaction already covers those
-//     revisions. Commit also adds the new rows' pending BulkDeletes to the store's list, so that readers skip the
-//     deleted keys whose tombstones the new rows lack (Store.view).
+//     revisions. The new rows may also lack the tombstones of pending BulkDeletes. Commit adds these BulkDeletes to
+//     the store's list, so that readers skip the deleted keys (Store.view).
 //  3. The new rows replace the old ones, atomically and durably.
 //  4. Commit writes back the member's closed revision ([Store.Closed]), which step 3 has erased. That revision is
 //     still valid, because the new state has all changes of the old state. As with any batch, a crash may lose this
 //     write and all later batches.
 //  5. The store reloads its in-memory state, and publishes its revision last.
 //
-// After a crash, the stored closed revision is never ahead of the state. Every change up to that revision was written
-// before it, by an ingest or by a batch. An ingest is durable at once. A batch survives a crash if a later write does,
-// because memtables are flushed in order.
+// After a crash, the stored closed revision is never ahead of the state. The closed revision is written only after all
+// changes up to that revision. Changes from an ingest are durable at once. Changes from a batch survive a crash if any
+// later write survives, because memtables are flushed in order.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -185,8 +185,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note decodes and saves a snapshot's row if the ingest needs it later. Such a row holds a pending BulkDelete, the
-// applied log position, raft's configuration, or the revision that [Ingest.Scrubbed] returns.
+// note saves the values that the ingest needs later from a snapshot's row: a pending BulkDelete, the applied log
+// position, raft's configuration, or the revision for [Ingest.Scrubbed].
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -256,8 +256,8 @@ func (in *Ingest) Applied() Applied { return in.applied }
 // ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns the revision up to which the sender's [Store.Scrub] has deleted compacted versions. Older versions
-// may be missing from the received rows. The result is valid after the last chunk.
+// Scrubbed returns the revision up to which the snapshot's sender has deleted compacted versions (see [Store.Scrub]).
+// The snapshot may lack versions below that revision. The result is valid after the last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
 // Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called more than once.
@@ -287,9 +287,10 @@ func (in *Ingest) finish() error {
 	return nil
 }
 
-// Commit replaces the state of s with the received rows, and reloads s. After an error, s must not be used.
-// Only the applying goroutine may call it.
-// REQUIRES: s is the group's store in the database that was passed to NewIngest.
+// Commit replaces the store's state with the received rows, and reloads the store. If Commit fails, the store must not
+// be used again. Only the applying goroutine may call Commit.
+//
+// REQUIRES: s belongs to the group and the database that were passed to NewIngest.
 func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err := in.Finish(); err != nil {
 		return err
@@ -338,11 +339,11 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// IngestCount returns the number of ingests that have replaced the stores' rows, or are about to replace them.
+// IngestCount returns the total number of raft snapshots that the stores have ingested, or are about to ingest.
 //
-// An ingest may drop tombstones that [Store.FinishDeletes] wrote. To detect this, call IngestCount before
-// FinishDeletes, and again after opening a read view. If both calls return the same number, the view has the
-// tombstones.
+// An ingest replaces a store's rows, so it may drop tombstones that [Store.FinishDeletes] wrote. To detect this, call
+// IngestCount before FinishDeletes, and again after opening a read view. If both calls return the same number, the view
+// has the tombstones.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

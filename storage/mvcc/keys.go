@@ -91,8 +91,8 @@ func (g GroupID) dataKey(dst, key []byte, rev Revision) []byte {
 // maxSub is the greatest sub revision.
 const maxSub = math.MaxUint32 - 1
 
-// dataSeek returns the seek target for reading key at revision main. Versions sort newest first, so SeekGE finds the
-// newest version at or below that revision, if there is one.
+// dataSeek returns the seek target for reading a key at the given main revision. Versions sort newest first, so SeekGE
+// finds the newest version at or below that revision, if there is one.
 func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }

@@ -6,8 +6,8 @@ import "errors"
 // batches, and only the last batch marks the entry as applied:
 //
 //  1. Readers do not see the rows until the last batch, because the rows' revisions are above the store's
-//     revision. storage/evaluate does see the rows, because it reads the newest versions. That is harmless,
-//     because it takes the unapplied entries into account anyway.
+//     revision. The exception is storage/evaluate, which reads the newest versions. That is harmless,
+//     because evaluation takes unapplied entries into account anyway.
 //  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
 //     after the restart and writes the same rows. Rows without a revision, such as records and
 //     compactions, are in the last batch.

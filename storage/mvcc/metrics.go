@@ -45,8 +45,8 @@ func versionBytes(key []byte, record int) int64 {
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns the uncompressed size of the stored versions, which is the measure for quotas. The size differs between
-// replicas only by the compacted versions that they have not deleted yet.
+// Bytes returns the uncompressed size of the stored versions of all keys. Quotas apply to this size. Replicas report
+// the same size, except that each one counts compacted versions until it has deleted them.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.

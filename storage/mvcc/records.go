@@ -64,7 +64,8 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	return version, rows, err
 }
 
-// Records applies writes to a table, in order, and sets the table's version.
+// Records adds an effect that changes a table of records, such as the users or alarms. The effect applies the given
+// writes in order, and sets the table's version.
 func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	e.kind(effectRecords)
 	e.bytes([]byte(table))

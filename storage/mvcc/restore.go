@@ -158,15 +158,16 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach deletes group g's lease attachments ('a' rows) for keys that were later detached or deleted. For each lease
-// that still has keys in g, it also records in the core group that g uses the lease (a 'j' row).
+// attach finishes restoring the lease attachments ('a' rows) of group g. It deletes an attachment if the key no longer
+// exists or no longer has that lease. For each lease that still has keys in g, it records in the core group that g uses
+// the lease (a 'j' row).
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	// joined is the last lease for which a 'j' row was written, to record that g has keys of that lease. Lease IDs
-	// arrive sorted, so this suffices to skip repeats.
+	// joined is the last lease that was recorded as having keys in group g. Lease IDs arrive sorted, so a comparison
+	// with the last ID is enough to skip duplicates.
 	var joined int64
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
@@ -177,8 +178,8 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the stale lease attachments ('a' rows), whose keys were detached or deleted by a later
-// version. It calls fn with the lease of each remaining attachment.
+// settleAttachments deletes the stale lease attachments ('a' rows), and calls fn with the lease of each remaining
+// attachment. An attachment is stale if its key has since been deleted or detached from the lease.
 // REQUIRES: the restored rows are committed.
 func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)

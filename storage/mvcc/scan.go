@@ -51,7 +51,7 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 // It must be closed, and is not safe for concurrent use.
 type Scanner struct {
 	openSegment
-	// rest holds the parts of the span that follow the current [Segment].
+	// rest is the list of [Segment] values that remain to be scanned after the current one.
 	rest []openSegment
 	ctx  context.Context
 	main int64
@@ -67,7 +67,8 @@ type Scanner struct {
 	seekBuf []byte
 }
 
-// openSegment is a Segment with its iterator, which is nil if the span is empty.
+// openSegment is a [Segment] (a key range in one store) that is open for reading. Its iterator is nil if the key range
+// is empty.
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
@@ -82,8 +83,8 @@ const stepsPerCheck = 1024
 // Latest is a revision that stands for the newest applied state.
 const Latest int64 = maxRevision
 
-// Scan opens a Scanner at main revision rev, which must not be compacted. A
-// rev of Latest sees everything applied.
+// Scan opens a cursor over the keys in span, as of main revision rev. The revision must not be compacted. Pass [Latest]
+// to read the newest applied state.
 func (s *Store) Scan(ctx context.Context, span Span, rev int64) (Cursor, error) {
 	sc, err := s.scan(ctx, span, rev)
 	if err != nil {
@@ -189,9 +190,9 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves the iterator to the version that is visible at the scan's revision, skipping keys that have only
-// newer versions. live is false if the key is deleted at that revision. ok is false at the end of the current [Segment]
-// or on an error.
+// settle moves the iterator to the version that is visible at the scan's revision. It skips keys that have only newer
+// versions. It returns live=false if the key is deleted at that revision. It returns ok=false on an error, or at the
+// end of the current store's key range (see [Segment]).
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -268,9 +269,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The size of the stored row covers the value, create revision, version and lease, because the row encodes numbers
-	// as varints, as protobuf does. Add the rest of a KeyValue: the key, the mod revision, and protobuf's tags and
-	// length prefixes.
+	// Estimate the KeyValue's protobuf size from the size of the stored row. The row holds the value, create revision,
+	// version and lease, and encodes numbers as varints, as protobuf does. Add the key, the mod revision, and
+	// protobuf's tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
@@ -305,7 +306,7 @@ func (sc *Scanner) CountRest() (int64, error) {
 // Err implements Cursor.
 func (sc *Scanner) Err() error { return sc.err }
 
-// Close releases the views.
+// Close closes the scanner's iterators.
 func (sc *Scanner) Close() error {
 	err := sc.close()
 	for i := range sc.rest {

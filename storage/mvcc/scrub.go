@@ -30,8 +30,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which reads are sure to be complete: [Store.Scrub], which deletes
-// compacted versions, has deleted none that was current at or after that revision.
+// CompleteFrom returns the lowest revision at which reads are sure to be complete. A read at a lower revision could
+// miss compacted versions that [Store.Scrub] has deleted.
 //
 // Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller can read first and call
 // CompleteFrom afterwards. If the read's revision is at least the result, the read has missed no version.
@@ -114,10 +114,10 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound deletes the compacted versions of a range of revisions, in steps. Each step ends at a revision, and leaves
-// all rows that a compaction at that revision would keep. These include the tombstones written at that revision
-// (doc.go, invariant 4). So if the member restarts in the middle of a round, the store can still be read from that
-// revision on.
+// scrubRound deletes compacted versions for one range of revisions. It works in steps, and each step ends at a
+// revision. A step keeps every row that a compaction at that revision would keep, including that revision's tombstones
+// (doc.go, invariant 4). So after a restart in the middle of a round, the store can still be read from that revision
+// on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -128,8 +128,9 @@ type scrubRound struct {
 	// keptUpTo is the revision to pass to [Keeper.EndRound]. By the end of this scrubRound, the [Keeper] has received
 	// every version that a compaction at keptUpTo would delete.
 	keptUpTo int64
-	// changes holds the puts and deletes whose replaced versions remain to be deleted, in revision order. It begins
-	// with those of the previous round's last revision, because that round left their tombstones in place.
+	// changes holds the puts and deletes that this round has yet to process, in revision order. For each change, the
+	// round deletes the version that the change replaced. The list starts at the previous round's last revision,
+	// because that revision's tombstones have not been deleted yet.
 	changes []scrubChange
 	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
 	tooLong bool
@@ -137,8 +138,8 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes counts the bytes of the versions that this scrub round has passed to the [Keeper], for the history. If
-	// keptBytes exceeds maxBytes, the round starts over with fewer changes.
+	// keptBytes is the total size of the versions that this scrub round has passed to the history's [Keeper]. maxBytes
+	// is the limit for keptBytes. A round that exceeds the limit starts over, and takes on fewer changes.
 	keptBytes, maxBytes int64
 	// tombstones holds the deletions that were made at the last scrubbed revision. Their tombstone rows stay until the
 	// scrub moves on to a later revision.
@@ -151,7 +152,7 @@ type scrubChange struct {
 	rev Revision
 	// replacedRev is the revision of the key's previous version. It is zero in two cases:
 	//   - The key has no previous version.
-	//   - The previous version is a tombstone from this [scrubRound]. The tombstone's own scrubChange deletes it.
+	//   - The previous version is a tombstone that another scrubChange of this [scrubRound] already removes.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
@@ -181,11 +182,12 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	})
 }
 
-// errTooMuch means that the versions to pass to the [Keeper] in one scrub round exceed [Keeper.MaxRoundBytes].
+// errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
 var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history in one batch")
 
-// withinKeeperLimit calls fn with the number of changes to examine, which is at most limit. If these changes would
-// exceed [Keeper.MaxRoundBytes], fn must return errTooMuch, and is then called again with a lower number.
+// withinKeeperLimit keeps a scrub round within [Keeper.MaxRoundBytes]. It calls fn with the number of changes to
+// examine, which is at most limit. fn must return errTooMuch if it finds too many bytes of versions for the Keeper.
+// withinKeeperLimit then retries with fewer changes.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -213,8 +215,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced finds the old version that each change in r.changes has replaced, and passes these versions to the
-// [Keeper], if any. It reads through a clone of the given iterator.
+// findAllReplaced looks up the replaced version for each change in r.changes. If the round has a [Keeper],
+// findAllReplaced passes those versions to the Keeper. It reads through a clone of the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -241,9 +243,9 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the changes of this [scrubRound] from the revision index into r.changes. It reads whole revisions,
-// and normally at least one. If a single revision has too many changes for one round, list stops before that revision
-// (see cutLong).
+// list reads the changes of this [scrubRound] from the revision index into r.changes. It never splits a revision. If a
+// revision has too many changes for one round, list stops before that revision, even if r.changes is then empty (see
+// cutLong).
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -304,9 +306,9 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue // The state is damaged. Reads of this revision report the damage.
 			}
 		}
-		// c.tombstone makes Scrub remove the tombstone of a deletion. Set it only if the deletion is the key's last
-		// change in this revision. Otherwise the next change replaces the tombstone, and Scrub removes it like any
-		// other replaced version.
+		// Set c.tombstone if c is a deletion and is the key's last change in this revision. Scrub then removes the
+		// tombstone. If the key changes again in the same revision, the tombstone is instead removed as an ordinary
+		// replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -316,8 +318,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				}
 			}
 		}
-		// The next row, if any, is the version that change c replaced. Ignore the key's older rows: an earlier change
-		// replaced each of them, and Scrub deletes the row when it handles that change.
+		// The next row, if any, is the version that c replaced. Ignore the key's older versions. Scrub deletes each of
+		// them when it handles the earlier change that replaced it.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)

@@ -10,9 +10,9 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// The first step already records the long revision as scrubbed, because older revisions become unreadable as soon as
-// any version is deleted. After a crash, the recorded revision may therefore be only partly scrubbed. To finish it, the
-// first scrub after Open starts one revision earlier.
+// As soon as one version is deleted, reads below the long revision must be refused. The store refuses reads below the
+// scrubbed revision, so the first step already records the long revision as scrubbed. A crash can then leave that
+// revision only partly scrubbed. The first scrub after Open therefore starts one revision earlier.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -25,8 +25,8 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If the oversized revision (main) is the first one left to scrub, leave this scrub round empty. [Store.scrubLong]
-	// will handle that revision.
+	// If no revision remains to be scrubbed before the oversized one, this round has nothing to do. [Store.scrubLong]
+	// then handles the oversized revision.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -37,11 +37,11 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong deletes the compacted versions that revision from+1 replaced. That revision has too many changes for one
-// [scrubRound]. scrubLong returns early if the store ingests a snapshot in the meantime.
+// scrubLong scrubs a single revision, from+1, that has too many changes for one [scrubRound]. It deletes the compacted
+// versions that these changes replaced. It returns early if the store ingests a snapshot in the meantime.
 func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// Make two passes, so that the [Keeper] has all of the obsolete versions before any is deleted. The first pass only
-	// hands them to the Keeper. The second pass has a nil Keeper, and deletes them.
+	// Make two passes over the obsolete versions. The first pass hands them to s.keeper, which saves them. The second
+	// pass has a nil [Keeper], and deletes them. So no version is deleted before s.keeper has received all of them.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -117,11 +117,11 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong runs one step of scrubLong: it takes a few changes from r.changes, and deletes the versions that they made
-// obsolete. If r.keeper is set, it only clears r.changes. That is scrubLong's first pass, which hands the versions to
-// the [Keeper] and must not delete any.
+// stepOfLong runs one step of scrubLong. It takes a few changes from r.changes, and deletes the versions that they made
+// obsolete. It returns false if a raft snapshot has been ingested since the scrub started.
 //
-// stepOfLong returns false if a raft snapshot has been ingested since the scrub started.
+// If r.keeper is set, scrubLong is in its first pass, which only hands the versions to the [Keeper]. stepOfLong then
+// clears r.changes and deletes nothing.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -151,7 +151,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Store.Scrubbed will now return r.to, although some of the versions that this revision replaced remain.
+		// Mark revision r.to as only partly scrubbed. Store.Scrubbed is about to return r.to, but some of the versions
+		// that r.to replaced still have to be deleted.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -36,8 +36,8 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns the pieces that have arrived so far, if a large entry is split across several raft log entries; see
-// [Batch.Stage]. Only the applying goroutine may call it.
+// Staged returns the stored pieces of an incomplete entry. A large entry arrives in pieces, one per raft log entry (see
+// [Batch.Stage]). Only the applying goroutine may call Staged.
 func (s *Store) Staged() [][]byte { return s.staged }
 
 // StagedBytes returns the total size of the stored pieces of an incomplete entry; see [Batch.Stage]. Any goroutine may

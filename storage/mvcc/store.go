@@ -27,14 +27,14 @@ type Store struct {
 	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
 	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while [Store.Scrubbed] returns a revision whose replaced versions are not all deleted yet.
-	// This happens if the revision has so many changes that the deletion takes several steps (see scrublong.go).
+	// partlyScrubbed is set if the deletion of compacted versions is only partway through the revision
+	// [Store.Scrubbed]. A revision with very many changes takes several steps to scrub (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set once [Store.Scrub] has finished any deletion of compacted versions that an earlier process left
 	// incomplete. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
-	// no limit. Scrub adjusts it so that the versions that a round copies to the history fit in Keeper.MaxRoundBytes.
+	// no limit. Scrub adjusts the limit so that a round copies at most Keeper.MaxRoundBytes to the history.
 	roundChanges int
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
@@ -59,8 +59,8 @@ type Store struct {
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
-	// worked increases while the store counts many keys or applies a large log entry. WorkDone returns it as a sign of
-	// progress.
+	// worked is the progress counter that WorkDone returns. It increases while the store is counting a large number of
+	// keys or applying a large log entry.
 	worked atomic.Int64
 
 	// applied records how far the log has been applied. The applying goroutine owns it.
@@ -79,7 +79,8 @@ type Store struct {
 	unfinished int64
 	// longBytes is the threshold for long entries: an entry is long if its effects exceed this size. See SetLongBytes.
 	longBytes int
-	// deferred is set if compactions take effect only when Compact is called; see DeferCompactions.
+	// deferred is set by DeferCompactions. A compaction then takes effect when Compact is called, instead of when its
+	// log entry is applied.
 	deferred bool
 
 	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
@@ -157,8 +158,8 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// WorkDone returns a progress counter. It increases while the store counts many keys or applies a log entry in several
-// batches.
+// WorkDone returns a counter that shows that a long operation is making progress. Two operations increase it: counting
+// keys for a bulk delete, and applying a log entry in several batches.
 func (s *Store) WorkDone() int64 { return s.worked.Load() }
 
 // Group returns the store's group.
@@ -179,9 +180,9 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the ID of the last decision, and its encoded effects on the groups other than core (see
-// [Batch.SetDecision]). The ID is 0 if there has been no decision. A decision is an entry in the core group's log that
-// commits a multi-group change.
+// Decision returns the last decision, which is an entry in the core group's log that commits a multi-group change.
+// The results are the decision's ID and its encoded effects on the groups other than core (see [Batch.SetDecision]).
+// The ID is 0 if there has been no decision.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {

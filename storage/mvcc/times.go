@@ -10,11 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// In each group that receives writes, the sequencer records the time of a revision about once a second (see
-// storage/evaluate). A revision without a recorded time was created at most a second after the previous recorded time.
+// The sequencer records a revision's timestamp about once a second in each group that receives writes (see
+// storage/evaluate). A revision without a timestamp was created at most a second after the previous timestamp.
 //
-// The times are in the log, so all members agree on them. They come from the sequencer's clock, and may go backwards
-// when the sequencer changes.
+// The timestamps are in the raft log, so all members agree on them. They come from the sequencer's clock, and may go
+// backwards when another member becomes the sequencer.
 
 // Moment is a revision and the time of its creation.
 type Moment struct {
@@ -62,8 +62,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n recorded times, in order. It starts with the last time that was recorded at or
-// before rev. If there is no such time, it starts with the first recorded time.
+// Moments returns up to n [Moment] values, in revision order. It starts with the latest Moment whose revision is at or
+// below rev. If there is none, it starts with the oldest Moment.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {

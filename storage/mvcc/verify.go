@@ -23,7 +23,7 @@ type Rows struct {
 	Attached int64
 	// Leases counts the leases.
 	Leases int64
-	// Records counts the records, which hold cluster data such as users and alarms (see records.go).
+	// Records is the number of rows of cluster data, such as users and alarms (see records.go).
 	Records int64
 	// Bytes is the expected value of Store.Bytes.
 	Bytes int64
@@ -68,9 +68,9 @@ type version struct {
 var ErrUnfinished = errors.New("mvcc: the member stopped while applying a change; " +
 	"start the member so that it finishes the change, then stop the member and try again")
 
-// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation.
-// Violations do not cause an error. Verify returns an error if a read fails, and ErrUnfinished if a partly applied
-// change prevents the check.
+// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
+// returns an error only if it cannot finish the check, for example because a read fails. The error is ErrUnfinished if
+// a partly applied change prevents the check.
 //
 // ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses little
 // memory.
@@ -79,7 +79,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		return Rows{}, ErrUnfinished
 	}
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
-	if core, err := Open(s.db, CoreGroup); err == nil { // Ignore damage in core: verifying core's store reports it.
+	// Ignore an error here. Damage in the core group is reported when that group is verified.
+	if core, err := Open(s.db, CoreGroup); err == nil {
 		v.compacted = core.DecidedCompaction()
 		v.isAheadOfCore = s.applied.Completed > core.applied.Index
 	}
@@ -142,7 +143,8 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// checkTableIDs checks that the key of each of the group's rows has a known table ID in its prefix.
+// checkTableIDs checks that every row of the group belongs to a known table. The table ID is part of the row's key
+// prefix.
 func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -226,9 +228,9 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// The mismatch between the two versions might not be damage. A migration can skip versions of a key, but
-			// then compacts the store in the same multi-group change. Only the core group records that compaction, and
-			// core has not applied the change yet.
+			// The two versions do not match, but a migration might be the cause rather than damage. A migration can
+			// skip versions of a key if it also compacts the store in the same multi-group change. Only the core group
+			// records that compaction. Core is behind this group, so it is too early to tell.
 			v.isUndecided = true
 			return
 		}
@@ -236,8 +238,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted, and Scrub has yet to delete it. Do not compare the two versions: a migration
-		// may have skipped others between them.
+		// The older version is compacted, and Scrub has yet to delete it. Do not compare it with the newer version,
+		// because a migration may have skipped versions between the two.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -251,7 +253,7 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 }
 
-// has reports whether a row exists. If the row exists and fn is not nil, has calls fn with the row.
+// has reports whether a row exists. It passes an existing row to fn, unless fn is nil.
 func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	row, closer, err := v.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -282,7 +284,7 @@ func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	return err
 }
 
-// attachment checks that a key with a lease has an entry in the lease index (an 'a' row).
+// attachment verifies that the lease index has an entry (an 'a' row) for the given key, if the key has a lease.
 func (v *verifier) attachment(user []byte, lease int64) error {
 	if lease == 0 {
 		return nil
@@ -334,8 +336,13 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// checkSmallTables checks the remaining tables. They hold the members, the groups that use each lease, metadata, the
-// pieces of an incomplete log entry, the times of revisions, leases and records.
+// checkSmallTables checks the tables that hold no client keys:
+//   - members
+//   - leases, and the groups that use each lease
+//   - metadata
+//   - the pieces of an incomplete log entry
+//   - revision timestamps
+//   - records of cluster data
 func (v *verifier) checkSmallTables() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
@@ -419,8 +426,9 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version that was most recently passed to fn. A pending BulkDelete may have deleted it without writing
-	// a tombstone yet. In that case the closure below passes a synthetic tombstone to fn, without a sub-revision.
+	// last is the version that was most recently passed to fn. A pending BulkDelete may have deleted the key after this
+	// version, and not yet written the tombstone. The closure below then passes a synthetic tombstone to fn. That
+	// tombstone has no sub-revision.
 	var last *Head
 	deleted := func(upTo int64) error {
 		if last == nil {

@@ -72,8 +72,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// A snapshot has replaced a store's rows in the meantime (see [Ingest]). The new rows can lack the tombstones
-		// that FinishDeletes has just written, so try again.
+		// Retry, because a raft snapshot has replaced a store's rows during this attempt (see [Ingest]). The new rows
+		// can lack the tombstones that FinishDeletes has just written.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -99,8 +99,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view may lack the compacted versions that Scrub had deleted when the view was opened. Raise v.Compacted
-		// to cover these deletions. s.Compacted() and scrubbed must therefore be read after the view is opened.
+		// Scrub may have deleted compacted versions just before the view was opened. Raise v.Compacted, so that the
+		// view does not claim to have these versions. NB: the compacted and scrubbed revisions must be read after the
+		// view is opened. Values that were read earlier could be too low.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -204,7 +205,8 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest b
 	return nil
 }
 
-// Leases calls fn for every lease, in ID order. Leases have no revision, so they may be newer than v.Revision.
+// Leases calls fn for every lease, in ID order. A lease has no revision, so fn may see lease changes that were made
+// after v.Revision.
 func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 	return v.each(tableLease, func(key, row []byte) error {
 		ttl, remaining, err := splitLease(row)

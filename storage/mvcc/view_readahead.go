@@ -23,7 +23,7 @@ const (
 	firstBatchRows = 1 << 10
 )
 
-// rowBatch holds versions in revision order. Each has its key, and its encoded metadata and value (its 'k' row).
+// rowBatch holds versions in revision order. For each version it holds the key, and the encoded metadata and value.
 type rowBatch struct {
 	rows []batchRow
 	// data holds the keys and the rows.
@@ -47,7 +47,7 @@ type batcher struct {
 	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.
 	backlog []batchRow
 	next    int
-	// keys holds the keys of the revisions in backlog. The key of backlog[i] is keys[backlog[i].key:backlog[i].rec].
+	// keys holds the changed key of each row in backlog, concatenated. A row's key is keys[row.key:row.rec].
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
@@ -98,8 +98,8 @@ func (bt *batcher) refill() error {
 	return nil
 }
 
-// fetch fills b with the key and the stored version (the 'k' row, see doc.go) of each revision in rows. It returns
-// false if they do not all fit in b.
+// fetch reads the key and the stored version (the 'k' row, see doc.go) of each given revision into b. It returns false
+// if the data does not fit in b.
 func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }
@@ -141,7 +141,8 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row returns the data row (see tableData) of key at revision at.rev. The result is valid until the iterator moves.
+// row reads one version of key from tableData. The version's revision is at.rev. The result is valid until the iterator
+// moves.
 func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)
 	if !data.SeekGE(bt.seek) || string(data.Key()) != string(bt.seek) {

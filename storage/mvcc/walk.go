@@ -36,14 +36,14 @@ type storeWalk struct {
 	// data iterates over the data table ('k'), and sees the same state of the database as revs. It is opened on first
 	// use.
 	data *engine.Iterator
-	// sortKey is the encoding of the current revision, or nil at the end.
+	// sortKey is the encoded revision at the iterator's position. It is nil once the iterator is exhausted.
 	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys, if set, is iterated instead of the revision index (storeWalk.revs). It yields the keys that a pending
-	// [BulkDelete] has deleted but whose tombstones are not written yet.
+	// keys iterates over the keys that a pending [BulkDelete] has deleted, but whose tombstones are not written yet. If
+	// this field is set, the storeWalk uses it instead of the revision index (storeWalk.revs).
 	keys *bulkKeys
 	sub  int64
 }
@@ -75,8 +75,8 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk adds the pending deletions in span from w.stores[i] to the walk. A deletion is pending if a [BulkDelete] has
-// been applied but has not written the key's tombstone yet.
+// addBulk adds the pending deletions of w.stores[i] to the walk. It includes only keys in span and revisions in
+// [from, to]. A deletion is pending if a [BulkDelete] has been applied but has not written the key's tombstone yet.
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -96,10 +96,11 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// Give the unwritten tombstones of d the sub-revisions that follow its last written tombstone.
+		// The bulk delete d has not written all its tombstones yet. Number the missing tombstones consecutively,
+		// starting after the sub-revision of the last written one.
 		//
-		// NB: these sub-revisions can be lower than the final ones, because d may also have unwritten tombstones for
-		// keys before span. That does not affect the order of the walk.
+		// NB: the tombstones may get higher sub-revisions when they are written, because this numbering skips the keys
+		// before span. The order of the walk is the same either way.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -173,7 +174,8 @@ func (w *walk) moveBulk(s *storeWalk) {
 // rewind restarts the iteration at the first change.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
-// data returns an iterator over the versions in w.cur, the store that holds the current revision.
+// data returns an iterator over the versions in one store: the store that holds the change at the walk's current
+// position.
 func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {

@@ -196,8 +196,8 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves another member. Normally the other member dialed it. If that
-// member cannot dial this one, it asks this member to dial instead (see callback.go).
+// inbound is a connection on which this member serves a peer. Normally the peer dialed the connection. A peer that
+// cannot dial this member asks to be called back instead (see callback.go).
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
@@ -211,7 +211,7 @@ type inbound struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// active holds the calls that are being handled. inbound.bytes is the total size of their payloads.
+	// active holds the calls that are being handled. The next field, bytes, is the total size of these calls' payloads.
 	active map[uint64]*Incoming
 	bytes  int
 	// count is the number of calls that are being handled, or whose answers wait to be sent. Config.MaxCalls limits it.
@@ -238,8 +238,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// The other member has at most 1<<slotBits calls that await an answer, including calls that this member
-			// refuses. Give the send queue room for twice that many answers.
+			// Make the send queue large enough for all answers, with a margin of a factor of two. The other member has
+			// at most 1<<slotBits unanswered calls, even if this member refuses some of them.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -365,8 +365,7 @@ func (c *Incoming) handle() {
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer builds the [record] that carries the handler's reply or error to the caller. It also cancels the call's
-// context.
+// answer encodes the handler's reply or error for sending to the caller. It also cancels the call's context.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {
@@ -390,7 +389,7 @@ func (s *inbound) answer(answers []record) {
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // This answer is now queued, although an earlier one did not fit.
+			continue // pushAll stopped at the first answer that did not fit in the queue, but this later answer fits.
 		}
 		if r.kind == recordFailure {
 			s.cut() // Not even an error fits in the queue, so close the connection. The caller gets ErrUnknown.
@@ -405,7 +404,8 @@ func (s *inbound) answer(answers []record) {
 func (s *inbound) fail(id uint64, f failure) error {
 	err := s.out.push(f.record(id), false)
 	if err != nil {
-		s.cut() // The error cannot be queued. Close the connection, so that the caller gets ErrUnknown.
+		// The error reply cannot be added to the send queue. Close the connection, so that the caller gets ErrUnknown.
+		s.cut()
 	}
 	return err
 }

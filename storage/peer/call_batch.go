@@ -23,7 +23,7 @@ type AsyncCall struct {
 
 	pending pendingCall
 	id      uint64
-	// via is the connection that carries the call. id is valid only on that connection.
+	// via is the connection that carries the call. AsyncCall.id is valid only on that connection.
 	via atomic.Pointer[outbound]
 }
 

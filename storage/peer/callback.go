@@ -14,10 +14,11 @@ import (
 // Sometimes member A cannot dial member B, although B can dial A. In that case A asks B to call back, and B
 // opens a new connection to A. Both members then use the connection as if A had dialed it.
 //
-// Dialing can fail in one direction because of a firewall, NAT, a name that does not resolve yet, or a
-// certificate that does not list the address from which its member connects.
+// Dialing can fail in one direction because of a firewall, NAT, or a name that does not resolve yet. It can also fail
+// because A's certificate does not list A's source address.
 
-// callbackURL stands in for the URL of a callback connection, for example in log messages.
+// callbackURL is the placeholder URL of a connection that the other member has dialed at this member's request. It
+// appears in log messages, for example.
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the other member did not open a connection back to this member")
@@ -71,8 +72,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// acceptCallback serves a CallBack stream. It hands the stream to askForCallback, and blocks until the stream is
-// released.
+// acceptCallback serves a stream that another member has dialed at this member's request. It hands the stream to
+// askForCallback. It then blocks until callback.close is called, because returning would end the stream.
 func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -112,8 +113,8 @@ func (p *peer) callBack() {
 	})
 }
 
-// dialedCallback is a stream that this member has dialed at another member's request. The handshake message on the
-// stream must come from the member that made the request.
+// dialedCallback is a stream that this member has dialed because a peer asked it to. The handshake on the stream is
+// accepted only from that peer.
 type dialedCallback struct {
 	stream
 	member uint64

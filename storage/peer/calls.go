@@ -110,9 +110,10 @@ func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls. It returns those that are asynchronous.
+// close fails all pending calls. It wakes the synchronous callers, and returns the asynchronous calls for
+// Transport.answered to report.
 //
-// REQUIRES: the send queue ([outbox]) is closed, so that it cannot mark any more calls as sent.
+// REQUIRES: the send queue ([outbox]) is closed. An open queue could still mark a call as sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

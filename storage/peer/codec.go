@@ -14,7 +14,7 @@ type message struct {
 	buffers mem.BufferSlice
 }
 
-// outgoing wraps b, which must not be modified afterwards.
+// outgoing returns a gRPC message that sends b without copying it. The caller must not modify b afterwards.
 func outgoing(b []byte) *message {
 	return &message{buffers: mem.BufferSlice{mem.SliceBuffer(b)}}
 }

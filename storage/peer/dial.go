@@ -73,8 +73,8 @@ type carrier interface {
 	cut()
 	// close ends the stream and releases the connection's resources.
 	close()
-	// watch ends the stream if the other member stops responding. It returns when ctx ends, at the latest. If the
-	// carrier sends pings, watch calls answered(roundTrip) for each ping that gets a response.
+	// watch monitors the connection, and ends the stream if the other member stops responding. It returns when ctx
+	// ends, at the latest. An implementation that sends pings calls answered(roundTrip) for each reply.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 

@@ -1,7 +1,7 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
 // and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
-// notices. The payloads are opaque to this package. Package storage/member sends the payloads, and
-// receives other members' payloads through a Handler. gateway/transport serves the connections of clients.
+// notices. This package does not interpret the bytes. Its user, storage/member, sends them through a
+// Transport and receives them through a Handler. For client connections, see gateway/transport.
 //
 // Each member dials every other member, so each pair of members has two connections. A member sends
 // its messages, and receives the replies to its calls, over the connection that it dialed. All
@@ -27,7 +27,7 @@
 //	frame.go, codec.go      encoding of frames and records; the pass-through gRPC codec
 //	calls.go                outgoing calls that await their replies
 //	workers.go              the goroutine pool for incoming calls
-//	call_batch.go           calls and replies in batches, without workers
+//	call_batch.go           batched calls and replies, which bypass that pool
 //	ask.go                  anonymous calls by URL, as from a joining member
 //	snapshot.go             sending and receiving of snapshots
 //	errors.go               errors and their wire format
@@ -40,9 +40,9 @@
 //  2. Messages on one connection arrive in the order in which they were sent, at most once. A
 //     member reads only one incoming connection per sender at a time. A new connection replaces the
 //     old one once the old one's reader has finished.
-//  3. The other side has not handled, and will not handle, a call that failed with ErrNotSent or
-//     ErrBusy. A call that failed with ErrUnknown may have been handled, or may still be.
-//  4. The context of a call that a Handler serves ends when the caller gives up or becomes
+//  3. If a call fails with ErrNotSent or ErrBusy, the receiver never handles it. If a call fails
+//     with ErrUnknown, the receiver may have handled it, or may handle it later.
+//  4. A Handler gets a context with each call. That context ends when the caller gives up or becomes
 //     unreachable.
 //  5. All input is limited. Sizes are checked before reading, and there are limits on calls,
 //     snapshots and connections.

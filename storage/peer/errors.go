@@ -97,7 +97,8 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append appends the encoding of f to b. Answers and refusals use this encoding.
+// append encodes f at the end of b. A member sends this encoding when it answers a request with an error, or refuses
+// a connection.
 func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }

@@ -34,14 +34,14 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the latest [Transport.Notify] payload that arrived while noticePinned kept it from replacing
-	// nextNotice.
+	// newerNotice holds the latest [Transport.Notify] payload that is waiting behind nextNotice. It is used only while
+	// nextNotice must not be replaced (see noticePinned).
 	newerNotice notice
-	// noticePinned keeps a new [notice] from replacing nextNotice. A notice is sent only after all records that were
-	// queued before it, so each replacement moves it to the back of the queue. Without pinning, a busy connection might
-	// never send a notice.
+	// noticePinned keeps a newer [Transport.Notify] payload from replacing nextNotice. It is set when nextNotice misses
+	// a frame because earlier records are still queued.
 	//
-	// noticePinned is set when a frame goes out without nextNotice, because earlier records are still queued.
+	// Each new payload waits at the back of the queue. Without pinning, a busy connection could keep replacing the
+	// payload and never send one.
 	noticePinned bool
 	// urgent is set if something must be sent without delay. armed is set while outbox.timer is running for records
 	// that can be delayed (see outbox.push).
@@ -53,8 +53,8 @@ type outbox struct {
 // the outbox.
 type notice struct {
 	payload []byte
-	// after is the number of records that were ever queued before this notice. The notice may be sent once
-	// outbox.numTaken reaches this number.
+	// The field after is the value of outbox.numPushed when this notice was queued. The notice may be sent once
+	// outbox.numTaken reaches that value.
 	after uint64
 	there bool
 }
@@ -157,8 +157,9 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues the payload of [Transport.Notify] behind everything else in the outbox. It replaces an earlier unsent
-// payload, unless o.noticePinned protects that payload.
+// notify queues the payload of [Transport.Notify] at the end of the outbox. The new payload normally replaces an
+// earlier one that is still unsent. If o.noticePinned is set, o.nextNotice is kept, and the new payload waits behind
+// it.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -186,7 +187,7 @@ func (o *outbox) withdraw(c *pendingCall) bool {
 	return true
 }
 
-// wait blocks until it is time to send the queued records or a [notice]. It returns false if the outbox is closed.
+// wait blocks until it is time to send the contents of the outbox. It returns false if the outbox is closed.
 func (o *outbox) wait() bool {
 	for {
 		o.mu.Lock()
@@ -245,17 +246,19 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing remains to be sent. No payload of [Transport.Notify] is waiting either: it waits only for the records
-		// queued before it, so takeNoticeLocked has removed it.
+		// Nothing remains to be sent. All records have left the queue, so takeNoticeLocked has also taken any pending
+		// payload of [Transport.Notify].
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] (a payload of [Transport.Notify]) that is due. A notice is
-// due once all records queued before it have left the queue. If none is due, takeNoticeLocked returns false, and pins
-// any waiting notice so that a newer one cannot replace it.
+// takeNoticeLocked removes and returns the newest payload of [Transport.Notify] that is ready to be sent. A payload is
+// ready once everything queued before it has left the queue.
+//
+// If no payload is ready, takeNoticeLocked returns false. It then protects o.nextNotice from being replaced by a newer
+// payload (see outbox.noticePinned).
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

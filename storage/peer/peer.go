@@ -47,14 +47,15 @@ type peer struct {
 	failures map[string]string
 }
 
-// outbound is a connection that this member has dialed, or that the peer has dialed at this member's request.
+// outbound is a connection on which this member sends its calls to a peer. Usually this member has dialed it, but the
+// peer may also have dialed it at this member's request (see callback.go).
 type outbound struct {
 	session
 	link  carrier
 	url   string
 	since time.Time
 	calls callTable
-	// answers collects the asynchronous calls that are answered in the gRPC message that is being read. Only the reader
+	// answers collects the asynchronous calls whose answers arrived in the current gRPC message. Only the reader
 	// goroutine uses it.
 	answers []*AsyncCall
 }
@@ -133,9 +134,10 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection to the peer breaks. It is cleared when Handler.Lost reports the peer as down.
 		broken bool
-		// graceDeadline is the earliest time at which the peer may be reported as down (Handler.Lost). It is set when a
-		// connection that the peer dialed at our request breaks (see callback.go), to give the peer time to dial again.
-		// We could not dial such a peer even while it was up, so a refused dial does not prove that it is down.
+		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down. It applies to a peer
+		// that this member cannot dial, and that dials this member instead (see callback.go). A refused dial does not
+		// prove that such a peer is down. So when its connection breaks, the peer gets until graceDeadline to dial
+		// again.
 		graceDeadline time.Time
 	)
 	for {
@@ -232,7 +234,8 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 	return nil, allRefused
 }
 
-// routes returns the other member's peer URLs. If this member dialed the current connection, its URL comes first.
+// routes returns the other member's peer URLs. If this member dialed the current connection, the URL that it dialed
+// comes first.
 func (p *peer) routes() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -349,7 +352,7 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// handleRecord handles a [record] that the other member has sent on an outbound connection.
+// handleRecord handles a [record] that arrives on the [outbound] connection s, such as the reply to a call.
 func (p *peer) handleRecord(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:

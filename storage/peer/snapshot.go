@@ -108,8 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the peer dialed the current connection at this member's request (a [callback]), dialing the peer probably
-	// fails. In that case, first ask the peer to dial again.
+	// If the current connection is a [callback], the peer opened it at this member's request. This member then probably
+	// cannot dial the peer, so ask for another callback first.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {

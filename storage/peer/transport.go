@@ -50,8 +50,8 @@ type Handler interface {
 	// Lost is called once when a member's process is gone: the connection has broken, and nothing listens at the
 	// member's URLs.
 	Lost(member uint64)
-	// Refused is called each time another member refuses this member's connection. err is ErrClusterMismatch, or comes
-	// from the other member's Handler.Admit. An error from Admit arrives as a *RemoteError or ErrBusy.
+	// Refused is called each time another member refuses this member's connection. If that member's Handler.Admit has
+	// failed, err is a *RemoteError or ErrBusy. Otherwise err is ErrClusterMismatch.
 	Refused(by uint64, err error)
 }
 
@@ -63,17 +63,16 @@ type Config struct {
 	// FirstState briefly describes the data that the cluster started with, such as a restored backup. It is sent when
 	// connecting to another member, which checks it with AdmitFirstState.
 	FirstState string
-	// AdmitFirstState, if set, checks the description of the cluster's initial state that a connecting member sends
-	// (see FirstState). It is not called if the description is empty. If it returns an error, the member is refused
-	// with ErrClusterMismatch.
+	// AdmitFirstState, if set, checks the FirstState that a connecting member sends. An error refuses that member with
+	// ErrClusterMismatch. An empty FirstState is not checked.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
 	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. This member then also insists on TLS when it dials another member at
-	// that member's request (a callback).
+	// TLSOnly is set if all Listeners use TLS. Callbacks must then use TLS too. In a callback, this member dials a peer
+	// that cannot dial this member.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -100,17 +99,17 @@ type Config struct {
 	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
 	// MaxCalls must not exceed 65536.
 	MaxCalls int
-	// MaxCallBytes limits the total payload of one member's incoming calls. The replies queued for that member have a
-	// separate limit of the same size.
+	// MaxCallBytes limits the total payload of the calls in progress from one other member. The replies queued for that
+	// member have a separate limit of the same size.
 	MaxCallBytes int
 	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
-	// MaxAsks limits the concurrent incoming calls made with Ask.
+	// MaxAsks limits the number of anonymous calls (see [Ask]) that this member serves at the same time.
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
-	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts one that has not
-	// finished its handshake, preferably the oldest that has sent no data (see pkg/entrance).
+	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts an older one that
+	// has not finished its handshake. Connections that have sent no data are evicted first (see pkg/entrance).
 	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
@@ -179,7 +178,7 @@ type Transport struct {
 	snaps   chan struct{}
 	// entrance limits the incoming connections.
 	entrance *entrance.Limiter
-	// snapshotErrors bounds the log lines about failed snapshots.
+	// snapshotErrors throttles log messages about failed snapshots.
 	snapshotErrors snapshotErrors
 	// refusals bounds the log lines about refused connections.
 	refusals refusals

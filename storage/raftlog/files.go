@@ -71,7 +71,8 @@ type Files struct {
 	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
 	failed   bool
-	// places holds the locations of the entries in the record that is being written to the log file.
+	// places is a buffer for the log record that is being written. It holds the file position of each raft entry in
+	// that record.
 	places []place
 
 	// mu guards the fields below. Changing them requires both writeMu and mu, so either lock suffices for reading.
@@ -93,8 +94,8 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry after Stored.Begins, in index order. A later entry is never in an older
-	// segment. While the log is being loaded, the segment number is 0 for an entry that has not been found yet.
+	// entries holds the location of each entry of the log, in index order. The segment numbers never decrease along the
+	// slice. While the log is being loaded, an entry that has not been found yet has segment number 0.
 	entries []place
 }
 

@@ -107,9 +107,9 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. A gap means that the
-			// segments before it became obsolete after s was started. They are still here only because a crash
-			// interrupted or undid their removal.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. Any segments older than
+			// a gap became obsolete after segment s was started. They still exist only because a crash interrupted or
+			// undid their removal.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

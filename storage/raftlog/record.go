@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The kinds of items (doc.go).
+// A record in a log file is a sequence of items. These constants are the kinds of items. See doc.go for the format.
 const (
 	itemFrom      = 'f'
 	itemState     = 's'
@@ -283,8 +283,8 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 	return b, nil
 }
 
-// decodeEntry decodes row, which holds an itemEntry. It returns false if the item is damaged or is not the expected
-// entry.
+// decodeEntry decodes a raft entry from row, the bytes of an item of type itemEntry. It returns false if the bytes are
+// damaged, or if the entry has a different group or index.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
 	data := row[entryBytes:]
 	be := binary.BigEndian

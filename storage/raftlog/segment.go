@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// minCopyAge is an age, counted in segments (log files). A group's short log is copied to a new segment if its
-	// first entry is at least this old. Without the copy, an idle group would keep old segments from becoming obsolete.
+	// minCopyAge is how many segments (log files) old a group's first entry must be before the group's log is copied to
+	// a new segment. Only short logs are copied. Without the copy, an idle group would prevent old segments from being
+	// reused or removed.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -214,7 +215,7 @@ func (f *Files) takeObsolete(maxSpares int) *segment {
 	return s
 }
 
-// removeObsolete removes obsolete segments, except for a few spares.
+// removeObsolete removes the segment files that no group's log needs any more. It keeps a few of them for reuse.
 func (f *Files) removeObsolete() error {
 	for {
 		spare := spareSegments

@@ -59,7 +59,7 @@ type Line struct {
 	// These fields hold the revisions that [Line.Present], [Line.Closed] and [Line.Published] return. Writing l.present
 	// or l.closed requires mu. Writing l.published requires publishMu, or mu if Config.Sink is nil.
 	present, closed, published atomic.Int64
-	// forgotten counts how often the events that wait to be published were dropped for exceeding Config.MaxHeldBytes.
+	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
 
 	// mu guards the fields below. It is taken before publishMu.
@@ -71,9 +71,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that was applied when this member's last epoch ended, or 0 during an epoch.
-	// It rises if more revisions of that epoch are applied afterwards. Later sequencers hand out only greater
-	// revisions.
+	// ownRevision separates this member's last epoch from later epochs: later sequencers hand out only greater
+	// revisions. It is 0 while this member is the sequencer. When the epoch ends, ownRevision is set to the greatest
+	// applied revision. It rises if more revisions of that epoch are applied afterwards.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
 	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
@@ -95,8 +95,8 @@ type Line struct {
 // groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
-	// index and revision are the group's last applied log index and revision. epoch is the newest sequencer epoch whose
-	// first entry, the fence, the group has applied.
+	// These fields hold the group's last applied log index, revision and sequencer epoch. The epoch changes when the
+	// group applies a fence, the first log entry of a new sequencer.
 	index    uint64
 	revision int64
 	epoch    uint64
@@ -172,7 +172,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		for i := range l.groups {
 			if l.groups[i].epoch != epoch {
-				// This group is in another sequencer's epoch, so this epoch cannot begin.
+				// The group is in another sequencer's epoch, so this member's epoch cannot begin.
 				return
 			}
 		}
@@ -184,7 +184,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		// Forget any revisions that Line.Next assigned after this member's previous epoch as the sequencer ended.
+		// Forget any revisions that Line.Next handed out after this member's previous epoch had ended.
 		l.clearLocked()
 	})
 	return ok
@@ -293,9 +293,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: the group has applied entries of a later epoch, so end this member's epoch before handling them. While
-		// this member is the sequencer, it assumes that it knows every unapplied revision. But it does not know the
-		// revisions that the later sequencer has handed out.
+		// NB: the group has applied entries of a later epoch, so end this member's epoch first. During its epoch, a
+		// member assumes that it knows every unapplied revision. That is no longer true once a later sequencer hands
+		// out revisions.
 		l.endLocked()
 	}
 	if fenced {
@@ -318,9 +318,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records that a revision was applied after the end of the epoch in which this member handed it
-// out. The write's response will still contain that revision. So this raises [Line.Present], the greatest revision
-// allowed in a response.
+// appliedAfterEpochLocked handles a revision that this member handed out, but applied only after its epoch had ended.
+// It raises [Line.Present] to that revision, because the write's response will still report it.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -333,8 +332,8 @@ func (l *Line) update(change func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the revision up to which all groups have applied every change ([Line.Closed]). It then
-// releases mu, publishes events and wakes waiters. out holds any changes that l.groups[group] has just applied.
+// settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
+// waiters. If l.groups[group] has just applied changes, the caller passes them in the [mvcc.Outcome].
 func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -407,9 +406,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Until it ends, do
-		// not raise l.present, the greatest revision that responses may show. During the epoch, findClosedLocked relies
-		// on l.present, and would count unapplied revisions as closed.
+		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Do not raise
+		// l.present now. During an epoch, findClosedLocked assumes that l.present is an applied revision, so it would
+		// count unapplied revisions as closed.
 		return
 	}
 	l.raisePresent(revision)

@@ -16,8 +16,8 @@ type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
 	queuedBytes int
-	// maxBytes limits the total size of the queued events. The events of one revision, the largest in bytes, do not
-	// count. So a revision of any size can be published.
+	// maxBytes limits the total size of the queued events. The revision with the most bytes does not count against the
+	// limit, so a revision of any size can be published.
 	maxBytes int
 	// last holds the revision of the most recently added event, and the size of that revision's events so far.
 	last heldRevision
@@ -108,8 +108,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold adds the size of a newly queued event to the total (m.queuedBytes) and to its revision's size (m.last). It
-// tracks the revision with the most bytes in m.largest.
+// hold updates the byte counts for a newly queued event: m.queuedBytes, m.last and m.largest.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.queuedBytes += n
@@ -251,8 +250,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 // may take that queue's events up to, but not including, position end. These events are at or below the closed
 // revision, and are older than every event in the other queues.
 func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Find the queue with the oldest event. end starts at the first position of revision closed+1, and is lowered to
-	// the position of the oldest event in the other queues.
+	// Find the queue with the oldest event. Also lower the end position to the oldest event of the other queues, if
+	// that event is at or below the closed revision.
 	end = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

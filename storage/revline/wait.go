@@ -56,7 +56,7 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when arranges for fn to be called as soon as isReady returns true, which may be immediately.
+// when registers a callback. fn is called as soon as isReady returns true, which may be immediately.
 func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()
@@ -139,8 +139,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Later sequencers hand out only revisions above l.ownRevision. So up to there, the only changes that can be
-	// missing are this member's own unapplied ones, which outstandingLocked looks for.
+	// Later sequencers hand out only revisions above l.ownRevision. So if a change at or below l.ownRevision is
+	// unapplied, this member handed out its revision, and outstandingLocked finds it.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

@@ -22,18 +22,19 @@
 // # Resources
 //
 // kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is --etcd-prefix. In this section, "group"
-// means a Kubernetes API group. A resource is named as in kube-apiserver's --etcd-servers-overrides:
+// means a Kubernetes API group. Resource names follow kube-apiserver's --etcd-servers-overrides, and have three forms:
 //
-//  1. group/resource, where the group is built into Kubernetes (builtinGroups; /resource means the
-//     unnamed group). The path is the resource, with a few historical exceptions (builtinPaths).
-//     coordination.k8s.io/leases is at leases, /nodes at minions, and both events.k8s.io/events and
-//     /events at events.
-//  2. group/resource, where the group is any other name with a dot. The path is group/resource.
-//     That covers custom resources, and also apiextensions.k8s.io/customresourcedefinitions and
-//     apiregistration.k8s.io/apiservices. NB: a name that ends in k8s.io need not be built in;
-//     gateway.networking.k8s.io has custom resources.
-//  3. resource alone: a built-in resource of any group. leases is at leases, nodes at minions,
-//     ingresses at ingress. This form also works for groups that are newer than builtinGroups.
+//  1. <group>/<resource>, for a group that is built into Kubernetes (builtinGroups). The group may be
+//     empty, as in "/nodes". The path is <resource>, with a few historical exceptions (builtinPaths).
+//     For example, "coordination.k8s.io/leases" has the path "leases", and "/nodes" has the path
+//     "minions". Both "events.k8s.io/events" and "/events" have the path "events".
+//  2. <group>/<resource>, for any other group. The group must contain a dot. The path is
+//     <group>/<resource>. This form covers custom resources, and also
+//     "apiextensions.k8s.io/customresourcedefinitions" and "apiregistration.k8s.io/apiservices".
+//     NB: a group that ends in k8s.io need not be built in; gateway.networking.k8s.io has custom resources.
+//  3. <resource> alone, for a built-in resource of any group. The path is the same as in form 1. For
+//     example, "ingresses" has the path "ingress". This form also works for groups that are newer than
+//     builtinGroups.
 //
 // # Invariants
 //

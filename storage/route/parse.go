@@ -23,10 +23,10 @@ const (
 
 // Parse builds a table from the values of --resource-groups and --etcd-prefix.
 //
-// resourceGroups is a semicolon-separated list of resource#group. See the package documentation for the names of
-// resources. Keys belong to the core group by default, so assigning a resource to core adds no route to the table.
+// resourceGroups is a list of "resource#group" pairs, separated by semicolons. The package documentation explains the
+// resource names. Keys belong to the core group by default, so assigning a resource to core adds no route to the table.
 //
-// The other groups are numbered in the order of their names, starting at 2.
+// Core has group ID 1. The other groups get IDs from 2 upwards, in the order of their names.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	prefix, err := normalizePrefix(etcdPrefix)
 	if err != nil {

@@ -32,7 +32,8 @@ var builtinGroups = []string{
 	"storagemigration.k8s.io",
 }
 
-// builtinPaths lists the built-in resources whose path differs from their name, and the API groups of each.
+// builtinPaths lists the built-in resources that kube-apiserver stores under a key path other than their name. For
+// example, nodes are stored under "minions".
 var builtinPaths = []struct {
 	groups   []string
 	resource string

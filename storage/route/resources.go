@@ -13,17 +13,19 @@ import (
 type Resources struct {
 	table *Table
 	names []string
-	// numbers[i] is the index in names of the resource that has the keys in [table.borders[i], table.borders[i+1]).
+	// numbers[i] is the resource number for the keys in [table.borders[i], table.borders[i+1]). A resource number is an
+	// index into Resources.names.
 	numbers []int
 }
 
-// Other is the resource number shared by all keys that the core group owns. OtherName is the name of that resource.
+// Other and OtherName are the number and the name of the catch-all resource in [Resources]. It covers all keys that the
+// core group owns.
 const (
 	Other     = 0
 	OtherName = "other"
 )
 
-// Resources numbers the Kubernetes resources that t routes to groups other than core.
+// Resources returns a numbering of the Kubernetes resources that t routes to groups other than core.
 func (t *Table) Resources() *Resources {
 	r := &Resources{table: t, names: []string{OtherName}, numbers: make([]int, len(t.borders))}
 	for i, border := range t.borders {

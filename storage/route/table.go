@@ -93,9 +93,9 @@ func build(prefix string, groups []routed) (*Table, error) {
 	return t, nil
 }
 
-// extend makes owner the owner of all keys at or after the key border.
+// extend assigns all keys >= border to the given group.
 //
-// REQUIRES: border is not below any border that was added before.
+// REQUIRES: border >= every border that was added earlier.
 func (t *Table) extend(border string, owner mvcc.GroupID) {
 	n := len(t.owners)
 	if n > 0 && string(t.borders[n-1]) == border {

@@ -12,17 +12,18 @@ import (
 // maxTextBytes bounds a table's text, which must fit into the data directory's VERSION file.
 const maxTextBytes = 32 << 10
 
-// The text of a table is one line of space-separated fields:
+// A routing [Table] is encoded as one line of space-separated fields:
 //
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
 //	|                     |      |      | |                |
 //	|                     |      |      | one key          all keys with this prefix
-//	|                     |      name   number, from 2 on, increasing
-//	|                     core, always
-//	informational: no key depends on it
+//	|                     |      |      group ID: at least 2, and increasing
+//	|                     |      group name
+//	|                     the core group, which is always listed
+//	for information only: it does not affect routing
 //
-// Keys are sorted by bytes. A table without routes is "core=1". Each table has exactly one text form. This form is part
-// of the file format, and should not be changed.
+// Each group's keys are listed in byte order. A table without routes is encoded as "core=1". Each table has exactly one
+// encoding. The encoding is part of the file format, and should not be changed.
 const (
 	prefixField = "etcd-prefix="
 	coreField   = CoreName + "=1"

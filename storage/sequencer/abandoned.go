@@ -26,23 +26,24 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is the ID of the first decision (a multi-group change) that core's log lacks, although another
-	// group has logged or applied its part. It is 0 if there is none.
+	// MissingDecision is the ID of the first multi-group change whose decision is missing from core's log, although
+	// another group has logged or applied its part of the change. It is 0 if no decision is missing.
 	//
-	// A decision's ID is its index in core's log. If MissingDecision is not 0, the local entries of core's log from
-	// that index on were never committed.
+	// The ID is the index that the decision should have in core's log. Any entries that this member has in core's log
+	// at or after that index were never committed.
 	MissingDecision uint64
-	// Unverified is set if FindAbandoned could not tell whether a multi-group change in core's log is abandoned (was
-	// never committed). The check needs revisions that another group has already compacted.
+	// Unverified is set if FindAbandoned could not check a multi-group change, because a group has already compacted
+	// the revisions that the check needs. The change's entry in core's log might never have been committed.
 	Unverified bool
 }
 
-// FindAbandoned searches the logs of one member for abandoned entries. An entry is abandoned if it was not committed
-// before the next epoch's fence, the entry that starts that epoch. The next sequencer may reuse the entry's revisions,
-// so --force-new-cluster must not commit it. replicas[0] must be core's replica.
+// FindAbandoned searches one member's raft logs for abandoned entries: entries that were still uncommitted when the
+// next epoch began. The next sequencer may have reused their revisions, so --force-new-cluster must not commit them.
+// replicas[0] must be core's replica.
 //
-// NB: an entry counts as abandoned only if another group proves it (see [survey.isAbandoned]). The stored commit index
-// proves nothing, because a crash can leave it below acknowledged writes.
+// NB: FindAbandoned reports an entry only if another group's data proves that it was never committed (see
+// [survey.isAbandoned]). An index above the stored commit index is no proof, because a crash can leave the commit
+// index behind acknowledged writes.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -81,9 +82,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's log entries from index first on were never committed. If another group has logged or applied its part of a
-	// multi-group change that was decided at such an index, core's log lacks the committed decision. The earlier checks
-	// can miss this, because the committed and the uncommitted entry may have the same index and effects.
+	// Core's log has no committed entries at or after index s.FirstAbandoned[0]. If another group has a completion for
+	// such an index, then core's log lacks the decision that was committed there. The earlier checks can miss this,
+	// because the uncommitted entry at that index may have the same effects as the committed one.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -94,34 +95,36 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Entries that
-	// carry out a group's part of a multi-group change do not count.
+	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Entries of
+	// kind [group.KindCompletion] are ignored.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions that the multi-group change decisionID creates in each group other than core.
+	// decision holds the revisions of the last multi-group change that core has applied, for each group other than
+	// core.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps a revision to the ID of the committed multi-group change that created it. It covers the last such
-	// change that core has applied, and those that another group has logged but not yet applied.
+	// decidedBy maps a revision to the ID of the committed multi-group change that created it. The map covers:
+	//   - the last multi-group change that core has applied
+	//   - the multi-group changes that another group has logged but not yet applied
 	decidedBy map[int64]uint64
-	// lastCompleted is the highest ID of a multi-group change whose completion entry any group has applied or logged.
-	// The ID is the index of the change's decision entry in core's log.
+	// lastCompleted is the ID of the newest multi-group change that has a completion entry in some group, whether
+	// applied or only logged. A change's ID is the index of its decision entry in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the effects of the multi-group changes in core's log, keyed by change and group. It omits the changes
-	// that are known to be committed.
+	// parts maps a multi-group change and a group to the change's effects on that group. It covers only the entries of
+	// core's log that are not known to be committed.
 	parts map[partID]loggedPart
 }
 
-// partID identifies a part of a multi-group change. A part is the change's effects on one group other than core.
+// partID identifies the effects of one multi-group change on one group other than core.
 type partID struct {
 	decision uint64
 	group    mvcc.GroupID
 }
 
-// loggedPart holds the effects of a multi-group change on one group, and the epoch of the core entry that decides the
-// change.
+// loggedPart holds one group's share of the effects of a multi-group change. epoch is the epoch of the core entry that
+// commits the change.
 type loggedPart struct {
 	epoch   uint64
 	effects []byte
@@ -149,13 +152,13 @@ func (s *survey) noteMismatch(id uint64) {
 	}
 }
 
-// checkAppliedCompletion checks that core's log has the last multi-group change that a group has applied. A mismatch is
-// recorded in s.MissingDecision.
+// checkAppliedCompletion takes the last multi-group change that the given store has applied, and checks that core's log
+// has the matching decision. It records a mismatch in s.MissingDecision.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// The group may have applied a different multi-group change, which a newer sequencer logged at the same index of
-	// core's log. So also check that the group has applied the expected effects.
+	// A matching ID is not enough, because the ID is only an index in core's log. A newer sequencer may have logged
+	// another multi-group change at that index. So also check that the group has applied the expected effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -180,7 +183,7 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed is the ID of the last multi-group change that the group's log carries out before this write.
+	// completed is the ID of the last multi-group change whose completion precedes this entry in the group's log.
 	completed uint64
 	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
 	// change ([group.KindDecision]) has revisions in several groups.
@@ -189,8 +192,8 @@ type loggedWrite struct {
 	revisions []int64
 }
 
-// readLog records in s the facts from the unapplied entries of r's raft log. It returns the entries that create
-// revisions and are not known to be committed, except for completions of multi-group changes.
+// readLog adds the unapplied entries of r's raft log to the survey. It returns the entries that create revisions and
+// might be uncommitted. The result omits completions, because core has already committed their multi-group changes.
 //
 // REQUIRES: core's log is read first.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
@@ -208,8 +211,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if err != nil {
 			return err
 		}
-		// An entry that carries out a group's part of a multi-group change is never abandoned: it is proposed only
-		// after core has committed the change. Core's entry may be from an older epoch.
+		// A completion applies one group's part of a multi-group change. It is never abandoned, because it is proposed
+		// only after core has committed the decision. This holds even if the decision is from an older epoch.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)
@@ -246,10 +249,10 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	highest := w.revisions[len(w.revisions)-1]
-	// A new epoch first completes all committed multi-group changes, and then hands out higher revisions. So the log
-	// entry w was not committed if a newer epoch has logged a write that either:
-	//   - has a revision at or below w's highest revision, or
-	//   - is in another group that w changes, and is not preceded there by the completion of w.
+	// A new epoch completes all committed multi-group changes before it writes, and its writes get higher revisions. So
+	// entry w was not committed if a newer epoch has logged one of these:
+	//   - A write with a revision at or below w's highest revision.
+	//   - A write in another group that has not completed its part of w.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index
@@ -257,14 +260,15 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 			return true, nil
 		}
 	}
-	// A group applies revisions in increasing order. due holds the revisions that core's last applied multi-group
-	// change has in w's group. If w precedes that change in the group's log, all of w's revisions must be lower than
-	// those. If they are not, w was never committed.
+	// A group applies revisions in increasing order. Suppose that the log entry w precedes its group's part of the last
+	// multi-group change that core has applied. Then w can have been committed only if all of w's revisions are lower
+	// than the revisions of that part.
 	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
 		return true, nil
 	}
-	// Revisions are unique. So entry w was not committed if a committed multi-group change has one of w's revisions.
-	// The exception is that w itself is the change's decision: the entry at index id of core's log.
+	// No two committed changes share a revision. So if a different, committed multi-group change has one of entry w's
+	// revisions, w was not committed. Skip a change whose ID is w's index in the core group's log: w is that same
+	// change.
 	for _, revision := range w.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (w.group != mvcc.CoreGroup || id != w.index) {
 			return true, nil
@@ -278,7 +282,7 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	return false, nil
 }
 
-// conflictsWith reports whether the changes applied to a group's store prove that the log entry w was not committed.
+// conflictsWith reports whether the given store contains proof that the log entry w was not committed.
 func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool, error) {
 	applied := other.Applied()
 	part, isPart := w.byGroup[other.Group()]
@@ -286,10 +290,11 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	case applied.Epoch <= w.epoch: // No conflict: only a later sequencer could have reused w's revisions.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// The other group may have applied its part of the multi-group write w.
+		// No conflict: w is a multi-group write, and this group may have applied its part of w.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
-		// The group has reached the first revision that w has for it, without applying w.
+		// The other group has reached the revision at which its part of the log entry w begins, but has not applied
+		// that part. So w was not committed.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

@@ -239,8 +239,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch of these requests ended during the evaluation. The next epoch may be waiting, because it cannot
-		// begin while an evaluation runs. Try to begin it now.
+		// The epoch ended while these requests were being evaluated. A running evaluation blocks the start of the next
+		// epoch, so try to begin that epoch now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -292,8 +292,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a batch of multi-group requests that changed nothing. The answers wait until raft
 // confirms that this member still leads the core group.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave s.round set until the confirmation arrives, so that endLocked can fail these requests if the epoch ends
-	// first.
+	// Leave s.round set until raft has confirmed the leadership. If the epoch ends first, endLocked can then fail the
+	// round's requests.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -334,12 +334,14 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets core evaluate other requests again. Call it once core has applied its part of a batch of
-// multi-group requests. The next batch still waits for the other groups to apply their parts.
+// releaseCoreLocked lets the core group evaluate other requests again, before the current batch of multi-group requests
+// has finished. The next such batch must still wait until all groups have applied the current one.
+//
+// REQUIRES: the core group has applied its part of the batch.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that only the other groups have
-	// yet to apply their revisions.
+	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that the requests' revisions are
+	// now unapplied only in the other groups.
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
@@ -365,9 +367,9 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.maybeStartRoundLocked()
 }
 
-// encodeEffects encodes a multi-group change's effects on the groups other than core, for core's log and state. Each
-// item is a group and a length, as varints, followed by the effects. The encoding is part of the log's format, and
-// should not be changed.
+// encodeEffects encodes the effects that a multi-group change has outside the core group. The result is stored in
+// core's log and state. For each group it holds the group's ID and the length of its effects, as varints, and then
+// the effects. The encoding is part of the log's format, and should not be changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {

@@ -54,13 +54,13 @@ type Sequencer struct {
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
 	fenced mvcc.GroupSet
-	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch's first entry, the
-	// fence (see [Sequencer.Fenced]).
+	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch began in that
+	// group. [Sequencer.Fenced] sets it.
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed the last multi-group change's parts in the groups that
-	// lack them. Until then, pendingCompletions may be 0 even if some groups lack their part of that change.
+	// completionsProposed is set once the sequencer has proposed a completion in each group that has not applied the
+	// last multi-group change. Until then, pendingCompletions may be 0 although some groups still lack that change.
 	completionsProposed bool
 	queue               []*call
 	round               *round
@@ -71,7 +71,7 @@ type Sequencer struct {
 	counts counts
 }
 
-// New returns a Sequencer. The caller must pass the groups to Start before using it.
+// New returns a Sequencer. The caller must call [Sequencer.Start] before any other method.
 func New(cfg Config) *Sequencer {
 	if cfg.Go == nil {
 		cfg.Go = func(f func()) { go f() }
@@ -197,8 +197,8 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		// The epoch has already ended. The sequencer learns of the new epoch when a group applies that epoch's first
-		// entry (see [Sequencer.Fenced]).
+		// s.epoch has already ended, so it cannot begin. The sequencer cleans up once a group applies the first entry
+		// of a newer epoch (see [Sequencer.Fenced]).
 		return
 	}
 	s.begun = true

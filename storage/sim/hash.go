@@ -15,7 +15,8 @@ import (
 // return a hash that it stored during a compaction; see IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether hash is a valid result of HashKV at a revision.
+// IsHashKV reports whether etcd's HashKV could return hash for the given revision. At the revision of the last
+// compaction, several hashes are possible.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
@@ -54,8 +55,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision. Also skip a compacted change, unless it was its key's current
-		// version at the anchor revision chosen above.
+		// Skip the changes after the requested revision. At or below the compacted revision, hash only the versions
+		// that were current at the anchor, which is normally the requested revision.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}

@@ -44,9 +44,9 @@ type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
-	//   - Keys-only responses omit leases, unless they are sorted by value.
-	//   - A range with a limit, but without a sort order or a revision filter, is cut to limit+1 keys in key order
-	//     before it is sorted.
+	//   - Keys-only responses omit leases, unless the responses are sorted by value.
+	//   - If a range has a limit and the sort order NONE, only its first limit+1 keys are sorted by the sort target.
+	//     Ranges with a revision filter are not affected.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.
@@ -229,7 +229,8 @@ func (m *Model) decide(op evaluate.Op) step {
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
-		// If the span has no keys, comparing the value fails. Any other comparison treats its field as 0.
+		// If the span has no keys, a comparison of the value is false. Other comparisons use 0 for the version,
+		// revisions and lease.
 		if c.Target == evaluate.CompareValue {
 			return false
 		}
@@ -267,8 +268,8 @@ func (m *Model) holds(c evaluate.Compare) bool {
 	return true
 }
 
-// check validates an operation and, for a transaction, the operations of its chosen branch. It runs before any of them
-// is executed.
+// check validates an operation before it is executed. For a transaction, it validates all operations of the chosen
+// branch.
 func (m *Model) check(s step) error {
 	switch op := s.op.(type) {
 	case *evaluate.Range:

@@ -90,8 +90,8 @@ type Replay struct {
 	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
 	// have seen the lost change.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. The Compact call that set it may have gone unanswered. Other
-	// calls may still have seen its effect.
+	// Compacted is the store's compacted revision, or 0. Replay needs it if the Compact call got no response, because
+	// other calls may still have seen the compaction.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -115,7 +115,7 @@ type compaction struct {
 	supersededAt int64
 }
 
-// Run runs the calls. Afterwards the model has the store's expected state.
+// Run replays the recorded calls on the model. Afterwards the model has the state that the store should have.
 func (r *Replay) Run() error {
 	r.bounds = newBounds(r.Calls)
 	if err := r.sort(); err != nil {
@@ -178,8 +178,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether op changed a key, judging by its result res. It always returns false for a LeaseRevoke, whose
-// result does not list the deleted keys.
+// changes reports whether the result of op shows that a key was changed. It always returns false for a LeaseRevoke,
+// whose result does not list the deleted keys.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -233,24 +233,25 @@ func (r *Replay) advance() (done bool, err error) {
 	return r.witnessed(revision)
 }
 
-// lost reports whether a revision was lost in the crash. If so, it advances the model past that revision.
+// lost reports whether the store lost the given revision in a crash (see Replay.Crash). If so, it advances the model
+// past that revision.
 func (r *Replay) lost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
-	// sawRevision[w] is set if worker w's first queued call returned the revision that may be lost.
+	// sawRevision[w] is set if worker w's first queued call succeeded and returned the given revision.
 	sawRevision := make([]bool, len(r.queues))
 	for w, q := range r.queues {
 		sawRevision[w] = len(q) > 0 && !q[0].Unknown && q[0].Err == nil && q[0].Result.Revision == revision
 		if sawRevision[w] && q[0].End <= r.Crash {
-			return false, nil // A call returned this revision before the crash, so the crash must not have lost it.
+			return false, nil // A call returned this revision before the crash, so the revision is required to survive.
 		}
 	}
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The crash lost this revision, but a call that ended after the crash may have returned it. The model cannot check
-	// such a call, so discard it and all later calls of the same worker.
+	// The crash lost this revision. A call that was still running at the crash may have seen the lost change. The model
+	// lacks that change, so it cannot check the call. Discard the call and all later calls of the same worker.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil

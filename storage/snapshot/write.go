@@ -138,8 +138,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// The key's lease was revoked after the view's revision, so wr.leases lacks it. Add a lease with the same ID and a
-	// short TTL. Otherwise the key would never expire.
+	// This lease is missing because it was revoked after the snapshot's revision. The key would never expire without
+	// it, so add a lease with the same ID and a short TTL.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})

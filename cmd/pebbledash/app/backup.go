@@ -221,9 +221,9 @@ remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-
 			return err
 		}
 		if len(ids) == 0 {
-			// Do not prune a repository that lists no backups: Prune would delete all of its files. They may still be
-			// needed, for example if the backups' manifest files are on an unmounted volume, or if the repository is an
-			// unfinished copy.
+			// Do not prune a repository that lists no backups, because Prune would delete every file in it. Those files
+			// may still be needed. For example, the manifests may be on an unmounted volume, or the repository may be
+			// an unfinished copy.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

@@ -53,10 +53,11 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is true for a period that can be restored, and false for a gap between such periods.
 	Covered bool `json:"covered"`
-	// From is the start of the period or gap. This point can always be restored.
+	// From is the start of the period or gap. It can always be restored, because a gap starts at the last restorable
+	// point before it.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, except at the end of a gap that no covered period
-	// follows in the same unbroken sequence of revisions ([backup.Line]).
+	// To is the end of the period or gap. This point can be restored, with one exception: the end of a gap that comes
+	// last in its line. A line is an unbroken sequence of revisions ([backup.Line]).
 	To backup.Point `json:"to"`
 }
 

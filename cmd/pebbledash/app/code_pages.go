@@ -6,8 +6,8 @@ import "time"
 // the pages that are still needed in less than a millisecond.
 const codeInterval = time.Minute
 
-// startCodePageRelease periodically drops the program's code pages from memory. Startup alone touches 30 MiB of code
-// that is seldom used again.
+// startCodePageRelease periodically drops the program's code pages from memory. Startup alone loads 30 MiB of code
+// that is seldom used again, and would otherwise stay resident.
 func (s *memberServer) startCodePageRelease() {
 	p, err := ownProgram()
 	if err != nil {

@@ -12,26 +12,27 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the least that the heap may grow between two garbage collections. It accounts for much of the
-	// process's memory if the store is small.
+	// minHeadroom is the lower bound on the heap growth allowed between two garbage collections. If the store is small,
+	// this headroom is a large part of the process's memory.
 	minHeadroom = 24 << 20
 	// The heap's headroom between two garbage collections is at least 1/minShare of the live heap.
 	minShare = 8
-	// The heap's growth between two garbage collections is at most the size of the live heap plus extraHeadroom.
+	// extraHeadroom caps the heap's growth between two garbage collections. The cap is the size of the live heap plus
+	// extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the garbage collector must stay below calmRate and calmMarking before the [pacer] lowers the
-	// heap growth that it allows between collections.
+	// calmTime is the shortest period of low GC activity after which the [pacer] lets the heap grow less between
+	// collections. calmRate and calmMarking define low activity.
 	calmTime = 5 * time.Second
 	// busyRate and calmRate are thresholds, in collections per second. The [pacer] allows more heap growth between
 	// collections if the GC runs more often than busyRate. It can allow less only if the GC runs less often than
 	// calmRate.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
-	// [pacer] allows more heap growth between collections if the work exceeds busyMarking. It can allow less only if
+	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. Above
+	// busyMarking, the [pacer] lets the heap grow more between collections. The pacer reduces that growth only while
 	// the work is below calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
@@ -56,8 +57,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// Raise the allowed heap growth only after at least two collections. A single collection may fall into a short
-	// interval by chance, and would suggest a high rate.
+	// Raise the allowed heap growth only after at least two garbage collections. One collection is too small a sample
+	// to show that the GC runs often.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds

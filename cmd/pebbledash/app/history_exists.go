@@ -41,7 +41,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
-				all = prefixTarget(string(own)) // The user gave a key. Use the key's prefix that names the resource.
+				// The user gave a key. Search under the prefix of its resource, such as /registry/pods/.
+				all = prefixTarget(string(own))
 			}
 			all.resource = t.resource
 			if err := hr.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {
@@ -88,8 +89,8 @@ func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns nil if t may exist in the history (see mayExist). Otherwise it returns the given error, with the
-// hint from mayExist appended.
+// checkExists returns the given error if the history has no version of any key in the target. It may append a note
+// that tells where the history begins. If the user lacks the permission to check, checkExists returns nil.
 func (hr *historyReader) checkExists(t target, missing error) error {
 	ok, hint, err := hr.mayExist(t)
 	if ok || err != nil {

@@ -103,7 +103,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	if k.rejectOldMembers { // Members of an older release reject a field selector that has FieldChanged.
+	// Send FieldChanged even if it is false: members of an older release reject this field, so the request fails there.
+	if k.rejectOldMembers {
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

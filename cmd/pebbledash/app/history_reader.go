@@ -253,7 +253,7 @@ func (t *target) String() string {
 	return printable([]byte(text))
 }
 
-// selection parses a command's arguments into key ranges, and also parses its label selector.
+// selection parses a command's arguments and label selector. It turns the arguments into key ranges.
 func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
 	targets, err := f.targets(args)
 	if err != nil {
@@ -312,8 +312,8 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and then resolves and checks the names that select the objects to read. The arguments from
-// and to bound the time range, in the syntax of historyclient.ParseMoment.
+// open connects to a member, and then resolves and checks the names in targets. The two string arguments are the start
+// and the end of the time range, in the syntax of historyclient.ParseMoment.
 func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, from, to)
 	if err != nil {
@@ -416,7 +416,7 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resources with the given name. It searches all versions of the
+// definitions returns the custom resource types that have the given name. It searches the history of the
 // CustomResourceDefinitions, from the time or revision hr.from to the present.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)

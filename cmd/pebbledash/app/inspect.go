@@ -60,7 +60,8 @@ func newDataDirCommand(
 		}
 		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
 			if *format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
-				return fn(cmd, dir, out.To, *format, args) // In the simple format, a pipe or a file gets unescaped bytes.
+				// With --write-out=simple, do not escape output that goes to a pipe or a file.
+				return fn(cmd, dir, out.To, *format, args)
 			}
 			return fn(cmd, dir, out, *format, args)
 		})

@@ -13,14 +13,14 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some of them only report a client's mistake. libraryHandler turns the
-	// LevelInfo below into LevelDebug.
+	// Log gRPC's errors at debug level, because some of them only report a client's mistake. The code passes LevelInfo,
+	// which libraryHandler lowers to LevelDebug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// DiscardGRPCLogs discards gRPC's log, because subcommands report their own errors. When the program runs as a server,
-// Run later redirects gRPC's log to the member's logger.
+// DiscardGRPCLogs turns off gRPC's logging. Subcommands do not need it, because they report their own errors. The
+// server turns it on again in Run, and sends it to the member's logger.
 func DiscardGRPCLogs() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
@@ -48,8 +48,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Log a failed retry only at debug level. If the retry failed because a file cannot be loaded, gateway/serving
-		// reports that error itself.
+		// Kubernetes' libraries log this message on every failed retry, so lower it to debug level. If the cause is a
+		// file that cannot be loaded, gateway/serving reports the error itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

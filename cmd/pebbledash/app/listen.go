@@ -25,7 +25,8 @@ type Listener struct {
 	// Group is the raft group that --group-listen-client-urls names for this URL, or "". It does not restrict the
 	// listener, which serves the keys of all groups.
 	Group string
-	// Either holds the TLS configuration if the listener accepts both TLS and plain text. Otherwise it is nil.
+	// Either is the TLS configuration of a listener that accepts both TLS and plain text. It is nil for other
+	// listeners.
 	Either *tls.Config
 }
 
@@ -58,7 +59,8 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	return opened, nil
 }
 
-// listenForGroups is like listen, and also records the group of each listener.
+// listenForGroups is like listen, but each URL is for the clients of one raft group. It stores that group's name in
+// Listener.Group.
 func listenForGroups(urls []options.GroupURL, tlsConfig *tls.Config) ([]Listener, error) {
 	plain := make([]url.URL, 0, len(urls))
 	for _, u := range urls {

@@ -145,9 +145,9 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Drop "msg" only if its value is empty, so that a caller's own "msg" attribute is kept. The built-in
-				// "msg" is always empty, because textLogHandler.Handle passes a record without a message. The record
-				// has no time either, so there is no "time" attribute to drop.
+				// textLogHandler.Handle passes a record with no message and no time. So the built-in "msg" attribute is
+				// always empty, and there is no "time" attribute. A non-empty "msg" is the caller's own attribute, and
+				// must be kept.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -58,7 +58,7 @@ type memberServer struct {
 	// lifetime is canceled by Stop.
 	lifetime context.Context
 	end      context.CancelFunc
-	// background counts the goroutines that run until lifetime ends.
+	// background counts the goroutines that run until Stop cancels the lifetime context.
 	background sync.WaitGroup
 }
 
@@ -122,7 +122,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.audit = openAudit(env, s.member, prefix)
 	s.gateway = gateway.New(s.gatewayConfig(ver, prefix, limits, tokens), s.member)
 	s.atomicGateway.Store(s.gateway)
-	// Load the alarms and users now. They may have changed while there was no gateway for recordsChanged to notify.
+	// Reload the alarms and users. They may have changed before s.atomicGateway was set, and s.recordsChanged drops
+	// notifications until then.
 	s.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()
@@ -402,7 +403,7 @@ func (s *memberServer) checkInitialCorruption() error {
 	}
 	c, err := s.member.CompareSelf(s.lifetime)
 	if s.lifetime.Err() != nil {
-		return nil // the member was stopped during the comparison
+		return nil // The server was stopped while CompareSelf ran.
 	}
 	if stopped := s.member.Err(); stopped != nil {
 		return stopped // The member stopped meanwhile, perhaps because it was removed.

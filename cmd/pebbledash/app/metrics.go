@@ -20,7 +20,7 @@ func newRegistry() *prometheus.Registry {
 		collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 	)
-	// etcd exports the following metrics too.
+	// Export the same file descriptor metrics as etcd.
 	auto := promauto.With(reg)
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Namespace: "os", Subsystem: "fd", Name: "used", Help: "The number of used file descriptors.",

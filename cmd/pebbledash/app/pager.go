@@ -80,8 +80,8 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output calls write with a writer that buffers and escapes the command's output. On a terminal, the output is shown
-// in a pager. It is not an error if the pager or the other end of a pipe stops reading early.
+// output runs a callback that writes the command's output. The text is buffered and escaped, and on a terminal it is
+// shown in a pager. It is not an error if the pager or the other end of a pipe stops reading early.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {
@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore EPIPE if it means that the reader of the output has gone away. An EPIPE in err could also come from a
-	// connection to a server, so decide by flushErr. Flush fails if any write to the output has failed.
+	// Ignore EPIPE if the reader of the output has gone away. Flush detects this case, because it fails if any write to
+	// the output has failed. An EPIPE in err alone is not enough: it could come from a connection to a server.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -22,7 +22,7 @@ type liveLine struct {
 	drawn    bool
 	// extraRows is the number of additional rows that the line has wrapped onto.
 	extraRows int
-	// columns is the terminal's width when the line was drawn.
+	// columns is the width that the terminal had when the progress line was last drawn.
 	columns int
 }
 
@@ -108,7 +108,7 @@ func (l *liveLine) erase() {
 	l.drawn = false
 }
 
-// end finishes the line.
+// end prints a newline if a progress line is on the terminal, so that later output starts below it.
 func (l *liveLine) end() {
 	if l.drawn {
 		_, _ = fmt.Fprintln(l.out)

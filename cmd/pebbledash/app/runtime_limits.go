@@ -34,9 +34,9 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake. After each wake-up, sysmon
-// polls every 20 µs, and only later slows down to every 10 ms. If sysmon went to sleep, the next sync of the raft log
-// would wake it and restart the fast polling. See package sysmon.
+// startSysmonKeepAwake keeps the Go runtime's monitor thread (sysmon) from going to sleep. This saves CPU: sysmon polls
+// only every 10 ms if it stays awake, but every 20 µs when it has just been woken. Each sync of the raft log would wake
+// a sleeping sysmon. See package sysmon.
 func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })

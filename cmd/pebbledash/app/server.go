@@ -32,7 +32,7 @@ const resolveTimeout = 30 * time.Second
 
 // Env holds the configuration and the process resources that the server uses. Tests build their own Env.
 //
-// The server closes the listeners. Run closes any that are left open.
+// The server closes the listeners when it stops. If it leaves any open, [Run] closes them before returning.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
@@ -237,8 +237,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Enforce stopLimit here too, because Main enforces it only after a signal. Otherwise a shutdown that is caused
-	// by a failure could hang forever.
+	// Enforce stopLimit, so that a shutdown after a failure cannot hang forever. Main enforces the limit only after a
+	// signal.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

@@ -33,7 +33,8 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
 	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
 		err = options.Explain(given.Flags(), err)
-		// Subcommands inherit this flag error handler, but hint applies only to cmd itself.
+		// Add the hint only for cmd itself. Its subcommands inherit this error handler, but the hint does not apply to
+		// them.
 		if given == cmd {
 			err = fmt.Errorf("%w; %s", err, hint)
 		}

@@ -129,7 +129,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
 // CompareMoments picks n random moments within spans, and restores each moment from the repository. It compares the
-// restored keys with the history of the source cluster. The value of --at alternates between a revision and a time.
+// restored keys with the history of the source cluster. It passes the moments to "restore --at" alternately as a
+// revision and as a time.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))

@@ -21,7 +21,7 @@
 //
 // To run it:
 //
-//	make kill                                                       50 kills, and 16 of a cluster
+//	make kill                                                       kills a server 50 times, a cluster 16 times
 //	PEBBLEDASH_KILLS=500 go test ./gateway/conformance/crash -count=1 -v -timeout 1h
 //	PEBBLEDASH_SEED=7 ...                                           the same load again
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd ...                          the real etcd, which must pass
@@ -35,8 +35,8 @@
 //     exactly its changes. A write that changed nothing made no revision.
 //  2. An unacknowledged write is applied once and completely, or not at all. It does not take effect
 //     after the first response that follows the restart.
-//  3. Revisions are consecutive and never used twice. A revision may be missing only if, before a kill,
-//     no client had seen that revision or a later one.
+//  3. Revisions are consecutive and never used twice. A kill may leave a gap, but only above the highest
+//     revision that any client had seen before the kill.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It

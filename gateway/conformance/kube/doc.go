@@ -4,7 +4,9 @@
 // The test process first enters a new network namespace (namespace_test.go). So the fixed ports are always free, and
 // the control plane cannot be reached from outside.
 //
-// The tests run a session of kubectl and HTTP requests. They check three things: the responses to clients, the objects
-// that survive a kill of the store, and kube-apiserver's log messages about storage. Each such message must also occur
-// in the same session on etcd (storagelog_test.go).
+// The tests run a session of kubectl and HTTP requests. They check:
+//   - the responses to clients
+//   - the objects that survive a kill of the store
+//   - kube-apiserver's warnings and errors about storage, which must also appear in a baseline recorded with etcd
+//     (storagelog_test.go)
 package kube

@@ -79,7 +79,7 @@ func (c *Client) Open(ctx context.Context, method, path, contentType string, bod
 	return nil, refusal
 }
 
-// Get sends a GET request with Client.Open.
+// Get sends a GET request. It is a shorthand for [Client.Open].
 func (c *Client) Get(ctx context.Context, path string) (*http.Response, error) {
 	return c.Open(ctx, http.MethodGet, path, "", nil)
 }

@@ -1,11 +1,11 @@
 // Package sequence sends the same sequence of random requests to etcd and to Pebbledash over gRPC,
 // and compares every response and every event. It has only tests.
 //
-//	main_test.go     the programs, the number of requests, and the seed
+//	main_test.go     the servers to compare, the number of requests, and the seed
 //	plan_test.go     generates the requests
 //	step_test.go     one request, and how it is sent
 //	answer_test.go   removes the deliberate differences from responses
-//	system_test.go   one program, as one member or as three
+//	system_test.go   a system: etcd or Pebbledash, with one member or three
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
 //	lost_test.go     provokes watches that only etcd cancels

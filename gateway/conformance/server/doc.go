@@ -1,5 +1,5 @@
-// Package server runs a member of Pebbledash or etcd as a child process, for tests that compare it with
-// etcd, kill it, or measure it.
+// Package server runs a Pebbledash or etcd member as a child process. Tests use it to compare the two
+// programs, to kill a member, or to measure one.
 //
 //	bin, err := server.Resolve(ctx)          // which program
 //	srv, err := server.Start(ctx, server.Config{Binary: bin.Path, DataDir: dir})

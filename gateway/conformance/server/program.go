@@ -20,8 +20,10 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires this goroutine to be locked to its thread. The deferred unlock is needed too. Without
-		// it, Go would terminate the thread, and the kernel would kill any other child process that the thread started.
+		// dieWithParent requires this goroutine to be locked to its thread.
+		//
+		// The goroutine must unlock the thread before it exits, or Go terminates the thread. The kernel would then kill
+		// any other child process that the thread has started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

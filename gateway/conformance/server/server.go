@@ -111,8 +111,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not started yet. Call Restart or Begin before any method that needs the process.
-// Only Kill may be called earlier.
+// New returns a member without starting its process. Call Restart or Begin to start it. Methods that use the process
+// must not be called before then, except for Kill.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

@@ -34,7 +34,7 @@ type ClusterMemberStatus struct {
 // MemberRole is the role of a member in the cluster.
 type MemberRole string
 
-// These are the roles of a member. The leader of the raft group "core" evaluates all writes.
+// These are the roles of a member. RoleLeader is the leader of the raft group "core", and evaluates all writes.
 const (
 	RoleLeader  MemberRole = "Leader"
 	RoleVoter   MemberRole = "Voter"
@@ -61,7 +61,7 @@ type RaftGroup struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status describes the group as the member that answers sees it.
+	// Status describes the group as the answering member sees it.
 	Status RaftGroupStatus `json:"status"`
 }
 
@@ -99,8 +99,8 @@ type RaftGroupList struct {
 	Items []RaftGroup `json:"items"`
 }
 
-// StoredResource is a Kubernetes resource as the store sees it: how much room its objects
-// take, and who writes them.
+// StoredResource describes how a Kubernetes resource uses the store: the size of its objects, and the field managers
+// that write them.
 //
 // +k8s:deepcopy-gen:interfaces=k8s.io/apimachinery/pkg/runtime.Object
 type StoredResource struct {
@@ -108,12 +108,12 @@ type StoredResource struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status has the counts. The member computes them on request by reading the store, and reuses them for some
-	// time. See countedAt.
+	// Status holds the resource's usage statistics. The member computes them on request by reading the store, and
+	// caches them for some time. countedAt shows when they were computed.
 	Status StoredResourceStatus `json:"status"`
 }
 
-// StoredResourceStatus has the counts of a resource.
+// StoredResourceStatus holds a resource's usage statistics, such as the number and size of its objects.
 type StoredResourceStatus struct {
 	// Group is the raft group of the resource's keys.
 	Group string `json:"group"`
@@ -127,9 +127,9 @@ type StoredResourceStatus struct {
 	Writes int64 `json:"writes"`
 	// NoOpWrites is the number of changes in Writes that left the value the same.
 	NoOpWrites int64 `json:"noOpWrites"`
-	// HistorySince is the first revision whose changes are counted. It is the revision after the compacted revision.
+	// HistorySince is the first revision that Writes and NoOpWrites cover. It is the compacted revision plus one.
 	HistorySince int64 `json:"historySince"`
-	// CountedAt is when the store was counted.
+	// CountedAt is the time at which these statistics were computed.
 	CountedAt metav1.Time `json:"countedAt"`
 	// Namespaces lists the namespaces whose objects take the most room, the largest first.
 	// +listType=map
@@ -141,7 +141,7 @@ type StoredResourceStatus struct {
 	FieldManagers []Share `json:"fieldManagers,omitempty"`
 }
 
-// Share is the part of a resource that belongs to one namespace or field manager.
+// Share holds a resource's usage statistics for one namespace or one field manager.
 type Share struct {
 	// Name is the name of the namespace or the field manager.
 	Name string `json:"name"`

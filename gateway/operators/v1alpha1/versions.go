@@ -24,8 +24,8 @@ const (
 // BytesAnnotation is an annotation on each version that a search returns. It holds the size of the stored value.
 const BytesAnnotation = "pebbledash.github.io/bytes"
 
-// CauseMemberCorrupt marks the status 503 that a member returns while a CORRUPT alarm names that member. It lets a
-// client tell this case from the 503 that kube-apiserver returns if it cannot reach a member.
+// CauseMemberCorrupt is the cause in the 503 response of a member that has a CORRUPT alarm. kube-apiserver also
+// returns 503 if it cannot reach a member. Clients use the cause to distinguish the two cases.
 const CauseMemberCorrupt metav1.CauseType = "MemberCorrupt"
 
 // ObjectVersion is a Kubernetes object as it was at a revision. Its name has three parts, separated by
@@ -52,7 +52,7 @@ type ObjectVersion struct {
 	// Version is the number of writes to the object, its creation included. It is 0 for a
 	// deletion.
 	Version int64 `json:"version,omitempty"`
-	// By lists the field managers that made the version.
+	// By is the list of field managers that wrote this version.
 	// +listType=atomic
 	By []string `json:"by,omitempty"`
 	// Authors are the users who may have made the version, according to kube-apiserver's audit
@@ -116,9 +116,7 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the resources whose history is turned off, so their compacted versions may be missing. Events
-	// and leases are never listed. "*" stands for all resources that have no history limits of their own.
-	// +optional
-	// +listType=set
+	// NotKept names the resources whose history is turned off, so their compacted versions may be missing. This field
+	// never includes events or leases. "*" stands for all resources that use the default history limits.
 	NotKept []string `json:"notKept,omitempty"`
 }

@@ -12,11 +12,10 @@ import (
 // maxAnswerBytes limits the size of an XML response from S3. One page of a bucket listing is at most about a megabyte.
 const maxAnswerBytes = 64 << 20
 
-// wholeAnswers is a RoundTripper that reads each XML answer before minio-go sees it.
+// wholeAnswers is a RoundTripper that checks each XML response before minio-go sees it.
 //
-// S3 may send the status 200 first, and then an error or only a part of the document. minio-go would not retry the
-// request, and would mistake the error for the end of a listing. So wholeAnswers changes the status of such an answer
-// to 500.
+// S3 may send status 200 with a body that is an error or a truncated document. minio-go does not retry such a request,
+// and mistakes the error for the end of a listing. So wholeAnswers changes the status of such a response to 500.
 type wholeAnswers struct{ http.RoundTripper }
 
 func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -167,7 +167,7 @@ func (b *Bucket) Remove(ctx context.Context, names []string) error {
 func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio.NoSuchKey }
 
 // Clean implements backup.Store. It aborts old multipart uploads, because their parts are billed as storage.
-// It does nothing if it lacks the permission.
+// A lack of permission to list or abort uploads is not an error.
 func (b *Bucket) Clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()

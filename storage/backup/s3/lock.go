@@ -16,11 +16,11 @@ import (
 )
 
 // A lock is an object named "locks/<use>-<random>". Its holder rewrites it periodically. A process first writes its own
-// lock, and then lists the others. So if two processes lock at the same time, at least one of them sees the other's
+// lock, and then lists all locks. So if two processes lock at the same time, at least one of them sees the other's
 // lock. The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
 //
 // A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss.
-// Even if it does not, backup.Repository.Prune remains safe.
+// [backup.Repository.Prune] is safe even if the loss goes unnoticed; its comment explains why.
 const (
 	locksName = backup.LocksName
 	// lockRefresh is the interval between two writes of a lock.
@@ -87,7 +87,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
 	if err := l.Err(); err != nil {
-		return err // The lock has expired. Rewriting its object would needlessly block other processes.
+		return err // The lock has expired. Writing the lock's S3 object again would needlessly block other processes.
 	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
@@ -116,7 +116,9 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 }
 
 // checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
-// firstListing holds the locks that listLocks returned before l was written.
+//
+// firstListing is the result of listLocks from before l was written. A lock that has been rewritten since then counts
+// as valid.
 func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
@@ -133,8 +135,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// hold:
 		//   - Its timestamp differs from ours by more than lockLife, in either direction. It can be ahead of ours if
 		//     the bucket's clock was set back.
-		//   - It has not been rewritten since firstListing. Without this check, a live lock could look expired if
-		//     this process froze after writing its own lock.
+		//   - It has not been renewed since just before we wrote our lock (firstListing). This process may have frozen
+		//     after that write. A live lock could then be far ahead of ours, and look expired.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -54,7 +54,7 @@ const (
 	deleteFlags  = 1<<iota - 1
 )
 
-// Flags of each write in an evaluate.Records request. A write without recordSet has a nil value.
+// Flags of each write in an evaluate.Records request. The flag recordSet means that the write's value is not nil.
 const (
 	recordSet   = 1 << iota
 	recordFlags = 1<<iota - 1

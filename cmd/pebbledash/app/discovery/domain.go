@@ -78,9 +78,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Remember the fully qualified domain in which this lookup found records. If the other lookup fails, it is
-		// retried in that domain. Ignore a domain that does not begin with cfg.SRV, because a CNAME can lead to an
-		// unrelated one.
+		// Remember the fully qualified domain that had records for this service. If the lookup of the other service
+		// fails, the loop below retries it in that domain. Ignore a domain that does not begin with cfg.SRV, because a
+		// CNAME can lead to an unrelated domain.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
@@ -93,8 +93,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// This lookup failed, although the other one found records. The error may come from an unrelated domain in the
-		// resolver's search list, so retry in the domain that had the records.
+		// One of the two SRV lookups found records, but this one failed. The error may come from an unrelated domain in
+		// the resolver's search list, so retry in the domain that had the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+

@@ -91,7 +91,7 @@ func (o *ClusterOptions) Validate(name string) []error {
 
 func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if len(o.AdvertisePeerURLs) == 0 || name == "" || o.InitialCluster == "" {
-		return nil // Discovery will find the members, or another check reports the missing name or URLs.
+		return nil // An empty InitialCluster is left to discovery. Other checks report a missing name or missing URLs.
 	}
 	if strings.ContainsAny(name, ",=") {
 		return []error{fmt.Errorf("--name %q must not contain a comma or an equals sign", name)}

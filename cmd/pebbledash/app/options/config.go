@@ -138,8 +138,8 @@ type CompletedConfig struct {
 	InitialCorruptCheck bool
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is how often the leader checks for a new compaction. If there was one, the leader compares
-	// the data of all members. 0 means never.
+	// CompactHashCheckTime is how often the core group's leader checks for a new compaction. If there was one, that
+	// leader compares the data of all members. 0 means never.
 	CompactHashCheckTime time.Duration
 
 	// SlowRequest is the threshold for logging a call as slow. 0 selects the default.

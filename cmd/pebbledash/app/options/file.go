@@ -25,13 +25,14 @@ const ConfigFileFlag = "config-file"
 type section struct {
 	// prefix is put in front of a key to form the name of the key's flag.
 	prefix string
-	// flags maps a key to the name of its flag. A key needs an entry only if that name is not prefix+key.
+	// flags maps keys of the configuration file to flag names. It overrides the default flag name,
+	// section.prefix + key.
 	flags map[string]string
 	// ignoredKeys holds etcd's keys that have no flag and no effect here. Each value is the reason.
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// onlyListed is true if the section accepts only the keys in section.flags, and ignores all others.
+	// If onlyListed is set, a key in this section of the configuration file is ignored unless it is in the flags map.
 	onlyListed bool
 }
 

@@ -12,7 +12,7 @@ import (
 type MonitoringOptions struct {
 	ListenMetricsURLs URLs
 	EnablePprof       bool
-	// Metrics is basic or extensive.
+	// Metrics is the level of detail of the metrics: "basic" or "extensive".
 	Metrics string
 	// ListenOperatorsURLs and OperatorsKubeconfig configure the operators' API.
 	ListenOperatorsURLs URLs

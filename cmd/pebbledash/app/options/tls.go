@@ -173,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without o.prefix, of a flag that restricts incoming certificates. It prepends "client-" to
-// name for the client flags only: compare --client-crl-file with --peer-crl-file.
+// flag returns the name of a flag that restricts incoming certificates. For "crl-file", it returns "client-crl-file" on
+// the client side and "crl-file" on the peer side. The caller adds o.prefix, which is "peer-" on the peer side.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

@@ -23,12 +23,12 @@ const (
 	riskEmptyClaims      = "it will create new volume claims, without the old data"
 )
 
-// claimUsers indexes the plan's steps whose objects use or create PersistentVolumeClaims.
+// claimUsers is an index for finding the plan's steps that use or create a given PersistentVolumeClaim.
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets maps a claim to the StatefulSet that creates it. The key is the claim's name without the pod's
-	// ordinal, such as "data-web-" for "data-web-0".
+	// statefulSets finds the StatefulSet that creates a claim. The map key is the claim's name without the pod's
+	// ordinal: "data-web-" for the claim "data-web-0".
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
@@ -61,9 +61,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that would create a new, empty PersistentVolumeClaim if the given claim were
-// missing. Such an object is either a StatefulSet or a direct or indirect owner of the claim, such as a custom
-// resource.
+// makers finds the objects that would replace the given PersistentVolumeClaim with an empty one if it were missing.
+// It returns their steps in the undo plan. Such an object is a StatefulSet, or a direct or indirect owner of the claim.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -89,8 +88,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// s.onDemand means that the PersistentVolumeClaim is restored only if another step needs it. Clear the flag if
-		// the plan also restores the claim's namespace, or a workload that uses the claim. Otherwise skip the claim.
+		// An on-demand PersistentVolumeClaim is restored only if another step needs it. The claim is needed if the plan
+		// also restores its namespace, or a workload that uses it. Clear s.onDemand for a needed claim, and skip an
+		// unneeded one.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -118,11 +118,13 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims looks up the PersistentVolumeClaims of the workloads that the plan updates. It calls
-// guardDeletingClaim for each claim that is being deleted, unless the plan already has a step for it with [Step.Urgent]
-// set. The plan can lack a step for a claim if the user has selected a workload but not its claims.
+// guardUnselectedClaims protects the PersistentVolumeClaims of the workloads that the plan updates. The plan can lack
+// steps for these claims, because the user may have selected a workload without its claims.
+//
+// It calls guardDeletingClaim for each claim that is being deleted. It skips claims that already have an urgent step
+// ([Step.Urgent]).
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
-	atRisk := map[string][]*Step{} // steps that update a workload that has claims, by namespace
+	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
 		for ref, steps := range index {
 			for _, s := range steps {
@@ -196,8 +198,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim will be deleted as soon as no running pod uses it. So refuse any update that would replace the pods
-	// that use the claim.
+	// The claim is marked for deletion, and survives only while running pods use it. Replacing these pods would let the
+	// deletion finish and erase the disk. So refuse to update any object that uses the claim.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
@@ -209,9 +211,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume, because
 // Kubernetes cannot rebind a claim.
 //
-// A volume cannot shrink, so the claim's old size request is restored only if it exceeds the volume's capacity.
-// Otherwise the claim keeps its current request, and isGrowing reports whether the volume is still smaller than that
-// request.
+// The step restores the claim's old requested size only if that size exceeds the volume's capacity, because a volume
+// cannot shrink. Otherwise the claim keeps its current size. In that case, isGrowing is true if the volume has yet to
+// grow to that size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
@@ -222,7 +224,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	if wanted.Cmp(capacity) > 0 { // Kubernetes lets the requested size shrink only if it stays above the capacity.
+	// Use the wanted size. Kubernetes allows even a reduced size, as long as it exceeds the volume's capacity.
+	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}
 	copyField(s.After, s.newest, size...)

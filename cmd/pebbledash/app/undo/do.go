@@ -81,7 +81,8 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// Kubernetes creates an empty default service account in every new namespace. Update that account instead.
+	// The default service account already exists, because Kubernetes creates an empty one in every new namespace.
+	// Update that account instead of creating it.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
@@ -113,8 +114,9 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove this annotation so that the volume stays reserved. Otherwise, if the claim were bound to a
-			// different volume, Kubernetes would cancel the reservation and offer this volume to any claim.
+			// Remove the bound-by-controller annotation, so that the volume stays reserved for the claim in its
+			// claimRef. With the annotation, Kubernetes clears claimRef if that claim binds to a different volume. Any
+			// claim could then take this volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())

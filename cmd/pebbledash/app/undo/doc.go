@@ -4,8 +4,8 @@
 //
 // A [Plan] is made and carried out in three stages:
 //
-//	Add      adds an object that has changed according to the history, if one of its declared fields differs
-//	Resolve  asks kube-apiserver about the added objects, and pairs claims with their volumes
+//	Add      adds an object to the plan if a declared field has changed since the target moment
+//	Resolve  asks kube-apiserver about the added objects, and pairs PersistentVolumeClaims with their volumes
 //	Do       writes the objects
 //
 // # Files

@@ -22,8 +22,8 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of them counts as a person
-// rather than a controller, even if its name is not in [tools].
+// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of these annotations is
+// assumed to write on behalf of a person, even if its name is not in [tools].
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field or some of its subfields.
@@ -76,7 +76,7 @@ func (o owner) hasToolAnnotation() bool {
 	})
 }
 
-// at returns the field managers that own a direct subfield or list item.
+// at narrows the field managers of a field to those that own the given child: a direct subfield or a list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.subfields == nil {
@@ -108,8 +108,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the owners' names, separated by commas. If wantTools is set, it lists only people's tools, such as
-// kubectl. Otherwise it lists only controllers.
+// names returns the field managers' names, separated by commas. If wantTools is set, it lists only tools that act for a
+// person, such as kubectl. Otherwise it lists only controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -125,7 +125,7 @@ func (all owners) names(wantTools bool) string {
 //
 //   - A manager owns one of the toolAnnotations.
 //   - A person manages a field outside metadata and status.
-//   - A person manages part of metadata or status, and no other field has a manager.
+//   - Only metadata and status have managers, and one of these managers is a person.
 //   - The object has no managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Leave out the field managers of metadata and status. Otherwise a controller's object would count as written by a

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// manifest returns the fields of an existing object that an undo may change.
+// manifest returns a copy of obj with only the fields that an undo may change in an existing object.
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
 	// Never revert finalizers. A removed finalizer has done its work, and an added finalizer still has work to do.
@@ -29,12 +29,12 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation prepares the manifest m for recreating a deleted object. It copies additional fields into m from the
-// object's old version.
+// forCreation prepares the manifest m for recreating a deleted object. It restores the finalizers and the
+// [assignedFields] from the object's old version, except those that the control plane had set.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore the assignedFields only if a client chose their values, according to managedFields. In a pod, the field
-	// manager must be a tool that people run, such as kubectl. In a Service, any manager is enough, because values that
-	// the control plane assigns have none.
+	// Restore a field such as nodeName or clusterIP only if managedFields shows that a client chose its value. In a
+	// pod, the field manager must be a tool that people run, such as kubectl. In a Service, any field manager counts,
+	// because the control plane assigns values without recording a manager.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -67,8 +67,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the live pod's volume mounts, because mounts are immutable. The mounts in the two manifests differ from the
-	// live ones: they lack the mount of the service account token.
+	// Keep the live pod's volume mounts, because mounts are immutable. The mounts in oldManifest and newManifest differ
+	// from the live ones: they lack the mount of the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

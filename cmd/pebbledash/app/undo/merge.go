@@ -37,8 +37,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element only if managedFields records an owner for its elements. An atomic map or
-	// list has no such owners, and is treated as one value.
+	// Merge a map or list element by element only if the elements have their own entries in managedFields. An atomic
+	// map or list has no such entries, and is treated as one value.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -67,11 +67,11 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose picks either the current or the old version of a whole field. If only controllers wrote the field,
-// choose returns the current version. Otherwise it returns the old version.
+// choose returns the version of a whole field that the undo should write. Normally that is the old version. If the
+// field managers that last changed the field are all controllers, choose keeps the current version.
 func (m *merger) choose(path string, was, is field) field {
-	// Find the managers that last changed the field. Normally they are its current owners. Kubernetes does not record
-	// which manager removed a field, so attribute a removal to the field's former owners.
+	// Find the field managers that last changed the field. Use the field's current owners if it has any. If the field
+	// was removed, use its former owners, because Kubernetes does not record which manager removed a field.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -102,8 +102,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 // mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
 // duplicate items.
 //
-// sampleItem shows how managedFields identifies the items of this list: either by key fields, such as a container's
-// name, or by value. mergeLists matches items in the same way.
+// sampleItem is the managedFields path element of any one item. Its form determines how the items of the two versions
+// are matched: by key fields, such as a container's name, or by value.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

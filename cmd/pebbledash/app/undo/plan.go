@@ -17,9 +17,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the target moment, which is the time that the undo returns to.
+// A Change is the history of one object since the undo's target time.
 type Change struct {
-	// Ref names the object. Ref.Resource.Group may be empty even if the object's resource has an API group.
+	// Ref names the object. It is derived from the object's key, which might not contain the API group. So
+	// Ref.Resource.Group may be empty for a resource that has a group.
 	Ref
 	// Existed is set if the object existed at the time that the undo returns to.
 	Existed bool
@@ -29,19 +30,18 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's values from the time that the undo returns to, up to, but not including, Change.Last.
-	// They are sorted oldest first. Between is set only for PersistentVolumes.
+	// Between holds the object's values before Change.Last, oldest first. The list starts at the undo's target time. It
+	// is set only for PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls the given function for each PersistentVolume that has changed since the time that the undo returns
-	// to.
+	// Volumes calls the given function for each PersistentVolume that has changed since the undo's target time.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by the labels that they had at the time that the undo returns to. For an object that
-	// did not exist then, it uses the newest labels.
+	// Selector filters the objects by their labels at the undo's target time. If an object did not exist at that time,
+	// its newest labels are used.
 	Selector labels.Selector
 	// Managers lists additional field managers to treat as people's tools, like kubectl, rather than as controllers.
 	// Each entry is a name pattern.
@@ -89,14 +89,14 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no step to show. It ignores objects that are left to their controllers, unless
-// the user selected them by resource or by name.
+// IsEmpty reports whether the plan has no step to show. A [Follow] step, which leaves an object to its controller, is
+// shown only if the user selected the object by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
 
-// Add chooses a provisional action for an object, based only on the object's history. If the plan already has a step
-// for the object, Add keeps that step.
+// Add adds a step for a changed object to the plan, unless the object already has one or needs none. The step's action
+// is provisional, because it is based only on the object's history. [Plan.Resolve] completes the plan.
 func (p *Plan) Add(c *Change, specificity Specificity) {
 	s := &Step{Ref: c.Ref, specificity: specificity}
 	if c.Existed {
@@ -111,7 +111,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
-		// Free the decoded objects. In a large cluster, the plan leaves most objects unchanged.
+		// The step writes nothing, so free its decoded objects. This saves memory in a large cluster, where most steps
+		// write nothing.
 		s.old, s.newest = nil, nil
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
@@ -161,9 +162,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the newest stored version (c.Last) in place of the live object, but only if it is comparable with the old
-	// version (c.Was). The two must have the same API version. If decoding drops any fields (see [objects.Losses]), it
-	// must drop the same ones from both.
+	// Set s.newest to the newest stored version (c.Last) if it can be compared with the old version (c.Was). Otherwise
+	// fall back to the old version. Two versions can be compared if they have the same API version and lose the same
+	// fields in decoding (see [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -190,10 +191,11 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules decides whether to skip the step s. current is nil if the object was deleted.
+// applyRules decides whether to skip step s. The second argument is the object's current state, or nil if the object
+// was deleted.
 //
-// An object is skipped if a rule excludes it (see ruleFor), or if a controller wrote it (see [owners.isDeclared]). The
-// user can override most skips by selecting the object more precisely, for example by name.
+// A step is skipped if a rule excludes its object (see ruleFor), or if a controller wrote the object (see
+// [owners.isDeclared]). The user can override most skips by selecting the object more precisely, for example by name.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -251,8 +253,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A person has scaled the workload to 0, which leaves spec.replicas without a field manager and disables any
-		// autoscaler. No controller owns the field, so restore the old replica count.
+		// A person has scaled the workload to 0. In this state spec.replicas has no field manager, and any autoscaler
+		// is disabled. So no controller owns the field, and the old replica count can be restored.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -314,7 +316,7 @@ func (s *Step) hasStuckRollout() bool {
 }
 
 // prepareCreation sets the manifest that recreates a deleted object. Fields that controllers have set, such as the
-// number of replicas, keep their last values.
+// number of replicas, keep the values that they had just before the deletion.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
 	if kept := p.setDesiredManifest(s); len(kept) > 0 {

@@ -60,8 +60,8 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps and sorts the plan. It also skips each step that exists only for the sake of other steps
-// (onDemand), if none of them needs it. For example, it does not create a namespace that would stay empty.
+// finish marks the risky steps, skips unneeded steps, and sorts the plan. A step is unneeded if Step.onDemand is set
+// and no other step depends on it. For example, the plan does not create a namespace that would stay empty.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.addRisk(riskOf(s.Before, s.After))
@@ -180,8 +180,8 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the namespace of the step's object, if it is namespaced, and its CustomResourceDefinition, if it is a
-// custom resource.
+// parents returns the objects that must exist before the step's object: the Namespace of a namespaced object, and the
+// CustomResourceDefinition of a custom resource.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})

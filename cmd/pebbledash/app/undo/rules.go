@@ -38,9 +38,11 @@ const (
 // A rule keeps certain objects out of a plan, regardless of their field managers.
 type rule struct {
 	reason string
-	// override is how precisely the user must select an object, for example by name, to exempt it from the rule.
+	// override is the lowest [Specificity] that overrides the rule. For example, ByName exempts the objects that the
+	// user selects by name.
 	override Specificity
-	// risk is the warning for an object that is restored despite the rule. It describes the irreversible effect.
+	// risk is the warning to show if the user overrides the rule and restores the object. It describes the irreversible
+	// effect of restoring the object.
 	risk string
 	// kinds holds patterns for the Kubernetes kinds that the rule applies to, such as "*.rbac.authorization.k8s.io".
 	// ruleFor can also choose the rule by an object's content, whatever its kind.
@@ -89,11 +91,12 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds are patterns for the kinds that only schedule jobs, such as CronJob. Undo does not treat them as jobs
-// that must run only once (see runsOnce).
+// schedulerKinds matches the Kubernetes kinds that schedule jobs, such as CronJob. These kinds are not jobs
+// themselves, so they are exempt from the patterns in runsOnce.kinds.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the [rule] that keeps an object out of a plan, or nil. current is nil if the object was deleted.
+// ruleFor returns the [rule] that excludes an object from an undo plan, or nil if no rule does. It takes the object's
+// old and current versions. For a deleted object, the current version is nil.
 func ruleFor(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
 	controller := metav1.GetControllerOf(old)
@@ -104,7 +107,8 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 		corev1.SecretType(text(old, "type"))):
 		return &credential
 	case kind == kindClaim && controller != nil && controller.Kind != kindPod && old.GetDeletionTimestamp() == nil:
-		// Restore the claim although a controller owns it. Otherwise the controller would create an empty claim.
+		// Restore the PersistentVolumeClaim although a controller owns it. Otherwise the controller would create a new
+		// claim, without the old data.
 		return nil
 	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
@@ -215,8 +219,7 @@ func isBare(obj *unstructured.Unstructured) bool {
 	return len(obj.Object) == apiVersionKindAndMetadata && len(obj.GetLabels())+len(obj.GetAnnotations()) == 0
 }
 
-// helmRelease returns "NAME -n NAMESPACE" for the Helm release that obj records. It returns "" if obj is not one of
-// Helm's release records.
+// helmRelease returns "NAME -n NAMESPACE" if obj is Helm's record of a release. Otherwise it returns "".
 func helmRelease(obj *unstructured.Unstructured) string {
 	if labels := obj.GetLabels(); labels["owner"] == "helm" && strings.HasPrefix(obj.GetName(), "sh.helm.release.") {
 		return labels["name"] + " -n " + obj.GetNamespace()

@@ -20,7 +20,8 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// same means that there is nothing to restore, for example because the object is unchanged. The plan omits it.
+	// The action "same" means that there is nothing to restore, for example because the object is unchanged. The plan
+	// omits such objects.
 	same
 )
 
@@ -58,7 +59,7 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	specificity Specificity
-	// old is the object's version at the moment that the undo returns to.
+	// old is the version that the object had at the undo's target time.
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured
@@ -67,13 +68,14 @@ type Step struct {
 	onDemand bool
 	// needs are steps that must succeed first.
 	needs []*Step
-	// reserves is set if the step reserves a volume for a claim.
+	// reserves is set if the step points a PersistentVolume's claimRef at a PersistentVolumeClaim that the undo
+	// recreates.
 	reserves bool
-	// isBound is set for an existing PersistentVolumeClaim that has the same volume now as at the time to which the
-	// undo returns. It is also set if the claim had no volume then.
+	// isBound is set if an existing PersistentVolumeClaim still has its old volume, or if it had none. The old volume
+	// is the one in Step.old.
 	isBound bool
-	// refusal is the error that explains why the object cannot be restored. Only Step.refuse sets it, so it can be nil
-	// even if the action is [Refuse].
+	// refusal is the error that was passed to Step.refuse. It is nil if the step was refused in another way, such as by
+	// Step.skip.
 	refusal error
 	failed  bool
 }

@@ -32,7 +32,8 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the moment that the undo returns to.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a volume that started to use it after the time that the undo returns to.
+	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
+	// time.
 	newUserOfDisk map[string]string
 }
 
@@ -92,8 +93,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, not its version at the time that the undo returns to. An older version may have
-	// a different reclaim policy, and restoring that policy could erase the disk.
+	// Use the volume's newest version, even though the undo restores an earlier time. An older version may have a
+	// different reclaim policy, and restoring that policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
