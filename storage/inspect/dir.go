@@ -245,7 +245,7 @@ func (d *Dir) Incomplete() (names []string, err error) {
 				names = append(names, g.Name)
 			case completed > decided && !slices.Contains(names, groups[0].Name):
 				// The core group is behind group g: g has applied its part of a multi-group change, but core has not
-				// applied the entry that commits the change.
+				// applied the entry that decides the change.
 				names = append(names, groups[0].Name)
 			}
 		}

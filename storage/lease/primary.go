@@ -74,7 +74,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 //		}
 //	}
 //
-// While this member is not the primary (the core group's leader), Wait blocks until the context ends.
+// Nothing expires or becomes due while this member is not the primary (the core group's leader).
 func (le *Lessor) Wait(ctx context.Context) error {
 	for {
 		le.mu.Lock()

@@ -52,7 +52,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		return c, nil
 	}
 	agreeing := c.Compared
-	// No checksum has a majority. To break the tie, also ask the tied members for checksums of their live keys.
+	// If no checksum has a majority, also ask the tied members for checksums of their live keys, to break the tie.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })

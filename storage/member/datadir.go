@@ -232,9 +232,9 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd keeps etcd from starting in this data directory by mistake. It creates a file named member/snap, where etcd
-// needs a directory. Otherwise etcd would ignore Pebbledash's data and serve an empty store. For example,
-// "kubeadm upgrade" starts etcd if it is run without --patches.
+// blockEtcd keeps etcd from starting in this data directory by mistake, for example after "kubeadm upgrade" without
+// --patches. etcd would ignore Pebbledash's data and serve an empty store. blockEtcd creates a file named member/snap,
+// where etcd needs a directory.
 //
 // blockEtcd only logs errors, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {
