@@ -102,7 +102,7 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 
 // transferCoreLeadership makes another voter the leader of the core group, and waits until that voter leads.
 //
-// It returns ErrUnhealthy if that voter is unreachable or stopping, or if no quorum is reachable. It returns
+// It returns ErrUnhealthy if that voter is disconnected or stopping, or if no quorum is reachable. It returns
 // group.ErrTimeout if a third member becomes the leader.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {

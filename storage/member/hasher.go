@@ -62,8 +62,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// Wait until the scrubber has deleted the compacted versions. It then stores a [mvcc.HashTail] in
-			// scrubber.tail, which can compute the checksum that the store had before the compaction.
+			// Wait until the scrubber has deleted the compacted versions. Before it deletes them, it saves a
+			// [mvcc.HashTail] in scrubber.tail, which can compute the checksum from before the compaction.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}

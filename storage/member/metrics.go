@@ -39,7 +39,8 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates the member's histograms and counters, and registers them with reg. reg may be nil.
+// newMetrics creates the metrics that the member updates as it works. It registers the Prometheus collectors among them
+// with reg, which may be nil. Member.register adds the other metrics.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -99,7 +100,7 @@ func (m *metrics) promotion(err error) {
 }
 
 // The confirmation method counts a failed attempt to get the revision for a linearizable read. Server-side timeouts
-// have their own counter. Nothing is counted if err is nil or the client has given up.
+// have their own counter.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
