@@ -66,6 +66,7 @@ func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, erro
 }
 
 // MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates the size of a result.
+// The bound does not hold for a keys-only range, where Extent.Bytes may include the omitted values.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.

@@ -103,7 +103,7 @@ func (c *compressor) compress(data []byte) []byte {
 
 const (
 	// sampled is the number of bytes that looksRandom examines. Each of these bytes comes from a different 8-byte word,
-	// so the input must be at least 8*sampled bytes long.
+	// so the input must be at least worthSampling bytes long.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

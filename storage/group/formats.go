@@ -33,8 +33,8 @@ const (
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
 	// LogFileFormats is the format level from which raft logs are stored in files (storage/raftlog). The initial
-	// members of a new cluster use such files at any level. That is safe, because no member reads another member's log
-	// files.
+	// members of a new cluster use such files even while the cluster's level is lower. That is safe, because no member
+	// reads another member's log files.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the highest level of data formats that this binary can read.

@@ -97,8 +97,8 @@ type Transport interface {
 // Core is the part of the core group that other groups use to confirm that this member is still the sequencer. *Group
 // implements it.
 type Core interface {
-	// ConfirmLeadership runs the callback after a quorum has confirmed that this member is still the sequencer. Only
-	// replies to messages sent after this call count toward the quorum.
+	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. The callback gets nil if the
+	// quorum does so, or else an error. Only replies to messages sent after this call count toward the quorum.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.
@@ -172,8 +172,7 @@ type Group struct {
 	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
 	// placeholder.go.
 	lent [][]byte
-	// lentTerm is the raft term in which the entries in Group.lent were proposed. These entries are large, so raft was
-	// given short placeholders instead of their data (see placeholder.go).
+	// lentTerm is the raft term in which the entries in Group.lent were proposed.
 	lentTerm uint64
 	// lentSize is the total size in bytes of the entry data in Group.lent.
 	lentSize int
@@ -604,8 +603,8 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit lets the log append m also write the deferred commit index (g.unwritten). It leaves m unchanged if m has
-// no entries, or already carries a raft HardState.
+// addCommit adds the deferred commit index (g.unwritten) to raft's append message m. It leaves m unchanged if m has no
+// entries, or already carries a raft HardState.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:

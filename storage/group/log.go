@@ -189,8 +189,8 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted takes a committed index, and returns the highest index that the log's entries prove to be committed.
-// The result is never lower than the argument.
+// knownCommitted returns the highest index that the log's entries prove to be committed. The result is never lower than
+// the argument.
 //
 // The stored commit index can be too low, because older releases did not write it together with the entries.
 //

@@ -17,8 +17,8 @@ import (
 // writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a revision, and
 // deletes only the slot's versions that were overwritten or deleted by that revision or an earlier one.
 
-// isLarge reports whether a [slot] (ten minutes of history) of n bytes is too large to delete at once. The limit is the
-// history's maximum size.
+// isLarge reports whether deleting a whole [slot] (ten minutes of history) of n bytes would lose too much. limit is the
+// size limit of the history, or of one [class] of keys.
 func isLarge(n, limit int64) bool { return n > limit/4 }
 
 // cutTarget returns the size to which a [cut] shrinks the history after it has exceeded limit. A cut deletes part of a
@@ -333,8 +333,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 // the version. The bucket width doubles when there are more than maxBuckets buckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions, including those that are in no bucket. A version is in no bucket if it is
-	// unknown when it was replaced.
+	// total is the size of all versions, including those that are in no bucket. A version is in no bucket if the
+	// revision that replaced it is unknown.
 	total int64
 	// maxRev is the greatest revision in the histogram.
 	maxRev int64

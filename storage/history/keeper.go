@@ -27,8 +27,8 @@ type keeper struct {
 	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
 	// replaced at a revision in (from, to].
 	from, to int64
-	// covered lists the revision intervals that the history already covers. The history covers a revision if it has the
-	// versions that were overwritten or deleted at that revision.
+	// covered lists the revision intervals that the history already covers. A revision is covered once the versions
+	// that it overwrote or deleted have been copied to the history.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error

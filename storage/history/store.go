@@ -33,8 +33,8 @@ type Config struct {
 	Clock     clock.Clock
 	Logger    *slog.Logger
 	// Closed returns the revision up to which the member has applied every change. After a crash, the history can hold
-	// newer revisions until the raft log is replayed. Their times are unknown until then, so the history postpones
-	// deleting them. If Closed is nil, all revisions count as applied.
+	// newer revisions until the raft log is replayed. Their times are unknown until then, so a partial deletion of a
+	// time slot ([cut]) that includes them must wait. If Closed is nil, all revisions count as applied.
 	Closed func() int64
 }
 
