@@ -36,8 +36,8 @@ const (
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
-	// methodFormats asks any member for the newest format level that it can read. If the request carries a new level,
-	// the member also records that level in its data directory.
+	// methodFormats asks a member for the newest format level that it can read. If the request carries a higher level
+	// than the member's data directory has, the member records that level there. It may be called on any member.
 	methodFormats
 	// methodTime asks a member for its current time. It may be called on any member.
 	methodTime

@@ -28,9 +28,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	// Prefer the highest revision that clients may have seen from this member, so that they do not see the revision
-	// decrease. The read can use that revision at once if the requested groups have applied every change up to it.
-	// Other groups may lag. A former sequencer often meets this condition, because it has applied every write that it
-	// acknowledged.
+	// decrease. The read can use that revision at once if the requested groups have applied every change up to it, even
+	// if other groups lag. This is common on a former sequencer, which has applied every write that it acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

@@ -213,8 +213,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // that the membership change is committed. Any majority of the new membership can then elect a leader, even if all
 // members crash right after the change is acknowledged.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// The extra entry makes sure that any majority still knows after a crash that the membership change is committed.
-	// Skip the entry in two cases:
+	// Do not propose the empty entry in two cases:
 	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
 	//   - There is no quorum, for example because an added member has not started yet. The entry could not commit.
 	//     Acknowledge the membership change now, as etcd does, before this member loses its leadership.

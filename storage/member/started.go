@@ -30,9 +30,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the data directory is empty although the member has run before, or if restored data
-// is missing from it. The first argument is the core group's applied position. hasLog reports whether the core group
-// has a raft log.
+// CheckNotLost returns an error if the member has run before but has neither a log nor a state, or if restored data is
+// missing. Both arguments describe the core group: its applied position, and whether it has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

@@ -214,8 +214,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the key to the lease that it had at the backup's revision (ad.At), if any. The code above removes that
-	// attachment if it drops a later version with the same lease.
+	// Attach the key to the lease that it had at the backup's revision (ad.At), if any. The code above has just removed
+	// that attachment if the dropped version had the same lease.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -223,9 +223,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// The core method performs the part of [Adopt] that concerns only the core group. It drops the old cluster's members,
-// and the records that ad.Keep rejects (step 2). It also writes the new closed revision ([Store.Closed]) and compacted
-// revision.
+// core drops the old cluster's members, and the records that ad.Keep rejects (step 2 of [Adopt]). Only the core
+// group stores these. The method also writes the new closed revision ([Store.Closed]) and compacted revision.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {

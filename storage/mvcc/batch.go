@@ -20,8 +20,8 @@ type Batch struct {
 	// one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// A very large log entry is written in several Pebble batches. written counts the bytes of the batches that are
-	// already committed.
+	// written counts the bytes of the Pebble batches that are already committed. It is 0 unless the log entry is too
+	// large for one batch.
 	written int
 	out     Outcome
 	next    Applied

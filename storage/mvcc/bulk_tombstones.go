@@ -250,9 +250,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for keys, the next batch of the bulk delete d. It skips any key that d does not
-// delete (see bulkKey.spared). laterDeletes holds the pending BulkDeletes after d. The last argument must be true for
-// d's final batch.
+// writeTombstones writes the tombstones for the next batch of d's keys. It skips any key that d does not delete (see
+// bulkKey.spared). laterDeletes holds the pending BulkDeletes after d. Set exhausted if this is d's last batch.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {

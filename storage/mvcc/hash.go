@@ -43,8 +43,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// As in etcd, hash a version at or below the compacted revision only if that version is still live at rev. If the
-	// store is empty at rev, use the compacted revision for this test instead.
+	// As in etcd, hash a version at or below the compacted revision only if that version is still live at rev. If no
+	// key exists at rev, use the compacted revision for this test instead.
 	anchor := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

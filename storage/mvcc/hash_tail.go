@@ -23,8 +23,8 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes from the previous compaction up to the given revision of a new compaction. It returns
-// nil if [Store.Scrub] has already deleted some of these changes, for example in a scrub that a restart interrupted.
+// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. It returns nil if
+// [Store.Scrub] has already deleted some of these changes, for example in a scrub that a restart interrupted.
 //
 // REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -55,8 +55,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	return t, err
 }
 
-// areScrubbed reports whether [Store.Scrubbed] equals rev for every store. A store that has scrubbed beyond rev makes
-// the result false.
+// areScrubbed reports whether [Store.Scrubbed] is exactly rev for every store.
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
 		s.scrubMu.Lock()
@@ -70,8 +69,7 @@ func areScrubbed(stores []*Store, rev int64) bool {
 }
 
 // HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It hashes the
-// versions up to t.From that the compaction has kept. It then appends t.sum, the checksum of the changes in (t.From,
-// t.To].
+// versions up to t.From that the compaction has kept, and combines the result with t.sum, which covers (t.From, t.To].
 //
 // compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {

@@ -192,7 +192,7 @@ func (sc *Scanner) nextSegment() {
 
 // settle moves the iterator to the version that is visible at the scan's revision. It skips keys that have only newer
 // versions. It returns live=false if the key is deleted at that revision. It returns ok=false on an error, or at the
-// end of the current store's key range (see [Segment]).
+// end of the current [Segment].
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -269,9 +269,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// Estimate the KeyValue's protobuf size from the size of the stored row. The row holds the value, create revision,
-	// version and lease, and encodes numbers as varints, as protobuf does. Add the key, the mod revision, and
-	// protobuf's tags and length prefixes.
+	// Compute an upper bound on the KeyValue's protobuf size. The stored row holds the value, create revision, version
+	// and lease, and encodes numbers as varints, as protobuf does. To the row's size, add the key, the mod revision,
+	// and protobuf's tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
