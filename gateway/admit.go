@@ -111,7 +111,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the request still counts against the CPU limit for large lists (see cpuShare). If
+	// Encode the answer here, while the request still counts against the CPU limit for wide lists (see cpuShare). If
 	// gRPC encoded the answer later, that work would escape the limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
@@ -180,7 +180,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		v.ReleaseProcessor() // The cluster lost its leader during AcquireProcessor, so repeat ReadIndex.
+		v.ReleaseProcessor() // This member lost its leader during AcquireProcessor, so repeat ReadIndex.
 	}
 }
 

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits a message that lists file names and checksums. No more files are added once this many
-	// bytes have been read to compute the checksums.
+	// maxAnnouncedBytes limits the file data that is read to compute the checksums for one message. The message ends
+	// with the file that reaches this limit.
 	maxAnnouncedBytes = 64 << 20
 )
 

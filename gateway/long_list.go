@@ -209,8 +209,7 @@ func appendPadding(b []byte, n int) []byte {
 		if n-size == 1 {
 			size--
 		}
-		// Append size bytes of padding as one Count field. The tag takes one byte. The value is the smallest number
-		// whose varint takes size-1 bytes.
+		// Append size bytes of padding as one Count field: a one-byte tag, and a varint of size-1 bytes.
 		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
 		n -= size
 	}

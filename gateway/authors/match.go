@@ -284,9 +284,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// The audit event shows that request r left the object without finalizers. If the object had finalizers before,
-		// r has certainly removed the object. Otherwise r may be an ordinary update, and another request may have
-		// removed the object.
+		// Request r left the object marked for deletion and without finalizers. If the object had finalizers before, r
+		// has certainly removed it. Otherwise r may be an ordinary update, and another request may have removed it.
 		if hadFinalizers {
 			return certainMatch
 		}

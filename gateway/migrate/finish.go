@@ -178,8 +178,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// Finish fails if another run of the migration has advanced the destination's revision. In that case, retry at the
-	// new revision. Before each attempt, check that no client has written to the source.
+	// The Finish RPC fails if another run of the migration has advanced the destination's revision. In that case, retry
+	// at the new revision. Before each attempt, check that no client has written to the source.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

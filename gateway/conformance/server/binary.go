@@ -15,8 +15,7 @@ import (
 const (
 	// BinaryVariable holds the path of a pebbledash program.
 	BinaryVariable = "PEBBLEDASH_BINARY"
-	// TargetVariable is the environment variable that selects the program to test: "pebbledash" (the default) or
-	// "etcd".
+	// TargetVariable holds the name of the program to test: "pebbledash" (the default) or "etcd".
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
 	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
 	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"
