@@ -180,7 +180,7 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the last decision, which is an entry in the core group's log that commits a multi-group change.
+// Decision returns the last decision, which is an entry in the core group's log that decides a multi-group change.
 // The results are the decision's ID and its encoded effects on the groups other than core (see [Batch.SetDecision]).
 // The ID is 0 if there has been no decision.
 func (s *Store) Decision() (id uint64, others []byte, err error) {

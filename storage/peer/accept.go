@@ -211,9 +211,10 @@ type inbound struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// active holds the calls that are being handled. The next field, bytes, is the total size of these calls' payloads.
+	// active holds the calls that are being handled.
 	active map[uint64]*Incoming
-	bytes  int
+	// bytes is the total size of the active calls' payloads.
+	bytes int
 	// count is the number of calls that are being handled, or whose answers wait to be sent. Config.MaxCalls limits it.
 	count int
 }
@@ -365,7 +366,7 @@ func (c *Incoming) handle() {
 	c.in.answer([]record{c.answer(reply, err)})
 }
 
-// answer encodes the handler's reply or error for sending to the caller. It also cancels the call's context.
+// answer wraps the handler's reply or error in a [record] for the caller. It also cancels the call's context.
 func (c *Incoming) answer(reply []byte, err error) record {
 	c.end()
 	if err == nil && len(reply) <= MaxPayloadBytes {

@@ -97,8 +97,8 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append encodes f at the end of b. A member sends this encoding when it answers a request with an error, or refuses
-// a connection.
+// append encodes f at the end of b. A member sends this encoding when it refuses a connection, or answers an [Ask]
+// or a snapshot with an error.
 func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }

@@ -53,7 +53,7 @@ type outbox struct {
 // the outbox.
 type notice struct {
 	payload []byte
-	// The field after is the value of outbox.numPushed when this notice was queued. The notice may be sent once
+	// notice.after is the value of outbox.numPushed when this notice was queued. The notice may be sent once
 	// outbox.numTaken reaches that value.
 	after uint64
 	there bool

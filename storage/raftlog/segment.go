@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is how many segments (log files) old a group's first entry must be before the group's log is copied to
-	// a new segment. Only short logs are copied. Without the copy, an idle group would prevent old segments from being
+	// minCopyAge is a number of segments (log files). A group's log is copied to a new segment if the log is short and
+	// begins at least this many segments back. Without the copy, an idle group would prevent old segments from being
 	// reused or removed.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see

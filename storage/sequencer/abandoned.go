@@ -124,7 +124,7 @@ type partID struct {
 }
 
 // loggedPart holds one group's share of the effects of a multi-group change. epoch is the epoch of the core entry that
-// commits the change.
+// decides the change.
 type loggedPart struct {
 	epoch   uint64
 	effects []byte
@@ -252,7 +252,7 @@ func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
 	// A new epoch completes all committed multi-group changes before it writes, and its writes get higher revisions. So
 	// entry w was not committed if a newer epoch has logged one of these:
 	//   - A write with a revision at or below w's highest revision.
-	//   - A write in another group that has not completed its part of w.
+	//   - A write in another group that w changes, with no completion of w before it in that group's log.
 	for _, first := range s.firstWrites {
 		_, isPart := w.byGroup[first.group]
 		isUncompleted := isPart && first.group != w.group && first.completed < w.index

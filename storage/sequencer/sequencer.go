@@ -54,13 +54,13 @@ type Sequencer struct {
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
 	fenced mvcc.GroupSet
-	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch began in that
-	// group. [Sequencer.Fenced] sets it.
+	// completed[i] is the ID of the last multi-group change that groups[i] applied before this epoch's fence.
+	// [Sequencer.Fenced] sets it.
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed a completion in each group that has not applied the
-	// last multi-group change. Until then, pendingCompletions may be 0 although some groups still lack that change.
+	// completionsProposed is set once the sequencer has proposed a completion in each group that lacks its part of the
+	// last multi-group change. Until then, pendingCompletions may be 0 although some parts are missing.
 	completionsProposed bool
 	queue               []*call
 	round               *round

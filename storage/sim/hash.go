@@ -56,7 +56,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	for _, c := range m.history {
 		at := c.kv.ModRevision
 		// Skip the changes after the requested revision. At or below the compacted revision, hash only the versions
-		// that were current at the anchor, which is normally the requested revision.
+		// that were current at the anchor.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
 			continue
 		}
