@@ -158,9 +158,9 @@ type Stream struct {
 	// pendingEvents is the number of events in the last Delivery. They count as pending in the hub's metrics until
 	// finishDelivery counts them as sent.
 	pendingEvents int64
-	// These slices are scratch space. s.hits holds the events found in a watcher's key range, and s.recent holds a
-	// resource's cached events.
-	hits   []keyedEvent
+	// hits is a reusable buffer for the events found in a watcher's key range.
+	hits []keyedEvent
+	// recent is a reusable buffer for a resource's cached events.
 	recent []*Event
 
 	// mu guards the fields below, Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is held.

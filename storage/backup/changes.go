@@ -49,7 +49,7 @@ type ChangesHead struct {
 	// After and To delimit the set's revisions. After is excluded, and To is included.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is when the member was at the set's last revision (the field To), according to the member's clock.
+	// Time is a moment at which the member was at the set's last revision, according to the member's clock.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`

@@ -230,7 +230,7 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 
 // revisionAt returns the revision that was current at time t.
 //
-// REQUIRES: t lies between span.steps[i].Time and span.steps[i+1].Time.
+// REQUIRES: t equals span.steps[i].Time, or lies between that time and span.steps[i+1].Time.
 func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time) (int64, error) {
 	from := span.steps[i]
 	s := span.segmentAfter(i)
