@@ -171,8 +171,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Drop the leases that were kept from earlier change sets in case a key still refers to them (see
-		// leaseSet.fallback). They are no longer needed, because incremental backups are applied in full and in order.
+		// Drop the leases saved from earlier change sets (see leaseSet.fallback). They are no longer needed, because
+		// incremental backups are applied in full and in order.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

@@ -34,11 +34,10 @@ func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) 
 	}
 	interval := max(now.Sub(previous.Time), 0)
 	if scheduled == 0 {
-		// There is no backup schedule, so estimate its interval from the time between the two previous backups.
+		// There is no backup schedule, so expect the same interval as between the two previous backups.
 		scheduled = max(previous.Interval, minInterval)
 	}
-	// The new [Manifest.SteadyTime] is the previous one plus the time since the previous backup. The step is capped at
-	// the expected interval between backups. It is never negative, even if the clock has gone back.
+	// Steady time never goes back, even if the clock does, because interval is never negative.
 	return previous.steadyTime().Add(min(interval, scheduled)), interval
 }
 
@@ -79,7 +78,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// The retention period begins at the backup in windowStart. All later changes must stay restorable, including
+		// The retention period begins at the backup windowStart. All later changes must stay restorable, including
 		// those of other Lines. A segment can be applied only to a backup of its own [Line]. So if another Line has
 		// segments in the period, keep that Line's last backup from before the period.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {

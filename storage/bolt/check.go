@@ -127,7 +127,7 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// The page method checks a page and its subtree. parentKey is the key under which the parent refers to the page.
+// page checks the given page and its subtree. parentKey is the key under which the parent refers to the page.
 // inNameTree is true if the page belongs to the tree of bucket names.
 func (c *checker) page(id uint64, depth int, inNameTree bool, parentKey []byte) error {
 	b, err := c.take(id)

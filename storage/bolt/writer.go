@@ -84,10 +84,9 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// The field planned holds the page number at which the last bucket must end, including any padding. Write copies it
-	// from Layout.namesPage. It is 0 during Plan.
+	// planned is the page number up to which the last bucket is padded (Layout.namesPage). It is 0 during Plan.
 	planned uint64
-	// The field names is the top-level tree, which lists the buckets. The fields rows and name are the tree and the
+	// Writer.names is the top-level tree, which lists the buckets. Writer.rows and Writer.name are the tree and the
 	// name of the bucket that is being written.
 	names, rows tree
 	name        []byte

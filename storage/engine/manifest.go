@@ -34,7 +34,7 @@ const (
 	tableEnd    = 1
 	tableMarked = 2  // string-encoded flag that marks the table for LSM compaction
 	tableTime   = 6  // creation time of the table (a string)
-	tablePartOf = 66 // tag for the number of a virtual table's backing file
+	tablePartOf = 66 // number of a virtual table's backing file
 	tableBlobs  = 69 // blob reference depth, number of blob files, then the ID and value size of each
 	bottommost  = 6  // the number of the lowest LSM level; not a tag
 )

@@ -308,8 +308,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the number of keys in c.Span for the rest of the request. The number stays valid, because the request has
-	// no other changes in that span (see mustList).
+	// Cache the count for the rest of the request. It stays valid, because the request's other changes do not touch the
+	// counted keys (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}

@@ -23,8 +23,8 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether group g may attach keys to the lease. A group must first join the lease, which the core
-	// group records.
+	// Joined reports whether the core group has recorded group g as a user of the lease. Groups other than core need
+	// this record before they can attach keys to the lease.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID

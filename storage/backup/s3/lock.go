@@ -135,8 +135,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// hold:
 		//   - Its timestamp differs from ours by more than lockLife, in either direction. It can be ahead of ours if
 		//     the bucket's clock was set back.
-		//   - It has not been renewed since just before we wrote our lock (firstListing). This process may have frozen
-		//     after that write. A live lock could then be far ahead of ours, and look expired.
+		//   - It has not been renewed since just before we wrote our lock (firstListing). Without this check, a live
+		//     lock could look expired if this process froze after writing its own lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
