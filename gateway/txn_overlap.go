@@ -201,8 +201,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// A put conflicts only with the deletes of other top-level operations. All deletes seen so far start at or
-		// before put.key, so it is enough to check the one that ends last.
+		// A put conflicts only with the deletes of other top-level operations. Of those that start at or before
+		// put.key, it is enough to check the one that ends last.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

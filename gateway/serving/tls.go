@@ -187,7 +187,7 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// reloadLogger logs a message whenever a changed certificate file has been reloaded.
+// reloadLogger logs a message whenever a changed certificate, CA or CRL file has been reloaded.
 type reloadLogger struct {
 	t    *TLS
 	file string

@@ -43,9 +43,9 @@ const (
 	// maxCharge caps the number of bytes that one answer counts against a memory [budget]. The cap keeps a single large
 	// list from filling the budget and delaying other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on the memory held by a connection's unread answers. At this limit, the server
-	// sends errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because some answers are still
-	// queued after it is reached (see keptAnswers).
+	// maxOverdrawn is the hard limit of each memory [budget] for a connection's unread answers. At this limit, the
+	// server sends errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because some answers are
+	// still queued after it is reached (see keptAnswers).
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -80,7 +80,7 @@ type Call struct {
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call has reserved in call.budget for its answer. If the call is waiting
+	// charge is the number of bytes that the call has reserved in Call.budget for its answer. If the call is waiting
 	// for room, charge is the number of bytes that it needs.
 	charge int32
 	// lineElem is the call's element in conn.line, the queue of calls that have data ready to send. It is nil if the

@@ -46,7 +46,8 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.
 	}
 	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
-		err = auth.ErrAuthOldRevision // An outdated token has no permissions. Without this error, the user would just see empty lists.
+		// An outdated token has no permissions. Without this error, the user would just see empty lists.
+		err = auth.ErrAuthOldRevision
 	}
 	return by, err
 }

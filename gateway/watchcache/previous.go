@@ -12,7 +12,7 @@ import (
 //
 // Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the total size of the events that this cache has recorded. An event still counts after a newer
+	// maxBytes limits the total size of the events recorded in p.young and p.old. An event still counts after a newer
 	// version of its key has replaced it.
 	maxBytes int64
 	recent   *recentLimit

@@ -104,7 +104,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The stream has no watchers, or a watcher starts at a future revision. Drop this progress request, as
+		// The stream has no watchers, or a watcher starts above the revision to report. Drop this progress request, as
 		// RequestProgress does, and try the next one, if any.
 		return s.maybeProgress(d)
 	}

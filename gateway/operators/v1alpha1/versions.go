@@ -118,5 +118,7 @@ type HistoryRange struct {
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
 	// NotKept names the resources whose history is turned off, so their compacted versions may be missing. This field
 	// never includes events or leases. "*" stands for all resources that use the default history limits.
+	// +optional
+	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`
 }
