@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // the number of calls that failed during this step, or in the pause after it
+	failed int // the number of calls that failed from this step's start until the next step or the load's end
 }
 
 // step runs and times one step of an operation. Failed calls count against this step until the next step begins.
@@ -41,7 +41,7 @@ func (t *turn) step(name string, do func() error) error {
 	began := time.Now()
 	err := do()
 	// The step's failure count is the difference between two running totals. Subtract the current total here.
-	// settleFailures adds the later total when the step is over.
+	// settleFailures adds the later total when the next step begins or the load ends.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

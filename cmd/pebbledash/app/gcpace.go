@@ -17,8 +17,7 @@ const (
 	minHeadroom = 24 << 20
 	// The heap's headroom between two garbage collections is at least 1/minShare of the live heap.
 	minShare = 8
-	// extraHeadroom caps the heap's growth between two garbage collections. The cap is the size of the live heap plus
-	// extraHeadroom.
+	// Between two garbage collections, the heap grows by at most the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20

@@ -103,8 +103,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 			chosen[name] = value
 		}
 	}
-	// Send FieldChanged even if it is false: members of an older release reject this field, so the request fails there.
 	if k.rejectOldMembers {
+		// Send FieldChanged even if it is false, because members of an older release reject this field.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
