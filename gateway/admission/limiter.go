@@ -61,7 +61,7 @@ func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
 
-// A reason records why a request was rejected, or that it was admitted.
+// A reason records how a request's wait for seats ended: rejected (and why), cancelled or admitted.
 type reason uint8
 
 const (

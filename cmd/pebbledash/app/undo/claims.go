@@ -212,8 +212,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // Kubernetes cannot rebind a claim.
 //
 // The step restores the claim's old requested size only if that size exceeds the volume's capacity, because a volume
-// cannot shrink. Otherwise the claim keeps its current size. In that case, isGrowing is true if the volume has yet to
-// grow to that size.
+// cannot shrink. Otherwise the claim keeps its current requested size, and isGrowing reports whether the volume has
+// yet to grow to that size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {

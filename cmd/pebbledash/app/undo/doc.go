@@ -4,7 +4,7 @@
 //
 // A [Plan] is made and carried out in three stages:
 //
-//	Add      adds an object to the plan if a declared field has changed since the target moment
+//	Add      adds a provisional step for an object that has changed since the target moment
 //	Resolve  asks kube-apiserver about the added objects, and pairs PersistentVolumeClaims with their volumes
 //	Do       writes the objects
 //

@@ -30,7 +30,7 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
 // forCreation prepares the manifest m for recreating a deleted object. It restores the finalizers and the
-// [assignedFields] from the object's old version, except those that the control plane had set.
+// [assignedFields] from the object's old version, except those that the control plane or a controller had set.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
 	// Restore a field such as nodeName or clusterIP only if managedFields shows that a client chose its value. In a
 	// pod, the field manager must be a tool that people run, such as kubectl. In a Service, any field manager counts,

@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the undo's target time.
+// A Change is the history of one object since the target moment, the time that the undo returns to.
 type Change struct {
 	// Ref names the object. It is derived from the object's key, which might not contain the API group. So
 	// Ref.Resource.Group may be empty for a resource that has a group.
@@ -30,18 +30,18 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's values before Change.Last, oldest first. The list starts at the undo's target time. It
-	// is set only for PersistentVolumes.
+	// Between holds the object's values before Change.Last, oldest first, starting at the undo's target moment. It is
+	// set only for PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls the given function for each PersistentVolume that has changed since the undo's target time.
+	// Volumes calls the given function for each PersistentVolume that has changed since the undo's target moment.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by their labels at the undo's target time. If an object did not exist at that time,
-	// its newest labels are used.
+	// Selector filters the objects by their labels at the undo's target moment. If an object did not exist then, its
+	// newest labels are used.
 	Selector labels.Selector
 	// Managers lists additional field managers to treat as people's tools, like kubectl, rather than as controllers.
 	// Each entry is a name pattern.
@@ -89,8 +89,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no step to show. A [Follow] step, which leaves an object to its controller, is
-// shown only if the user selected the object by resource or by name.
+// IsEmpty reports whether the plan has no steps. A [Follow] step, which leaves an object to its controller, counts
+// only if the user selected the object by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }

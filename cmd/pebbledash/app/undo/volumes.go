@@ -33,7 +33,7 @@ type pastVolume struct {
 type pastVolumes struct {
 	byName map[string]*pastVolume
 	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
-	// time.
+	// moment.
 	newUserOfDisk map[string]string
 }
 
