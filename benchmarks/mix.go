@@ -114,8 +114,9 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server under test. In a run with overrides (see ownGroups), events, leases and pods each get
-// their own address. For Pebbledash that address is an extra listener, and for etcd it is a separate server.
+// startMix starts the server under test. Some runs imitate kube-apiserver's --etcd-servers-overrides: each resource in
+// ownGroups then gets its own address. For Pebbledash that address is an extra listener, and for etcd it is a separate
+// server.
 //
 // startMix returns the servers, a function that maps a resource to its address, and a function that stops the servers.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {

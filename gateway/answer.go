@@ -120,7 +120,8 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 	}
 }
 
-// reusedAnswers holds responses for reuse. Each response must be encoded before the next one is built.
+// reusedAnswers holds response structs that are reused to save allocations. Building a response can overwrite the
+// previous one, so encode each response before building the next.
 type reusedAnswers struct {
 	put *putAnswer
 	txn *txnAnswer

@@ -29,14 +29,14 @@ type turn struct {
 // result holds the measurements of one run of the load on one store.
 type result struct {
 	start, fill, removal time.Duration // how long it took to start the cluster, create the pods and remove the namespaces
-	took                 time.Duration // the measured period: fill, steady load and removal
+	took                 time.Duration // length of the measured period, from pod creation through namespace removal
 	storeUsed, apiUsed   process.Usage // resources used in the measured period
 	peakBytes, diskBytes int64         // the store's peak memory and size on disk
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the request durations that Kubernetes' latency SLOs apply to, by kind of request. They exclude
-	// time spent in webhooks and queues.
+	// promised holds kube-apiserver's request durations as Kubernetes' latency SLOs define them: without the time spent
+	// in webhooks and queues. The map key is the kind of request.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -206,7 +206,7 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	return r, nil
 }
 
-// note records in t.result how the counters changed between two readings.
+// note computes how the counters changed between two readings, and stores the differences in t.result.
 func (t *turn) note(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)
@@ -220,7 +220,8 @@ func (t *turn) note(before, after reading) error {
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
 	slices.Sort(r.lag)
 	r.groups = map[string]float64{}
-	if t.plan.during == "" { // Skip the rates if a -during operation ran, because restarts reset the counters.
+	// Skip the rates if a maintenance operation ran (flag -during), because restarts reset the counters.
+	if t.plan.during == "" {
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}

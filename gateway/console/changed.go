@@ -228,15 +228,15 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious sets one.before to the version of the key that precedes one.after, if the store still has that version.
-// It completes the results of readByRevision, which loads only one.after.
-func (c *console) loadPrevious(one *pair) error {
-	if one.before != nil || one.after.Version == 1 || one.after.Revision <= c.Source.Compacted() {
+// loadPrevious sets change.before to the key's previous version, if the store still has that version. It is needed
+// because readByRevision loads only change.after.
+func (c *console) loadPrevious(change *pair) error {
+	if change.before != nil || change.after.Version == 1 || change.after.Revision <= c.Source.Compacted() {
 		return nil
 	}
-	kv, err := c.Source.Previous(one.after.Key, one.after.Revision)
+	kv, err := c.Source.Previous(change.after.Key, change.after.Revision)
 	if kv != nil {
-		one.before = versionOf(kv)
+		change.before = versionOf(kv)
 	}
 	if errors.Is(err, mvcc.ErrCompacted) {
 		return nil // The previous version has just been compacted.
@@ -311,8 +311,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt sets the revision at which the next page of older changes starts, normally nextRev. newestRev is the
-// revision at which the current page starts.
+// continueAt makes the next page, which shows older changes, start at nextRev. If nextRev equals newestRev, the start
+// of the current page, then the next page starts one revision earlier.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
 		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of

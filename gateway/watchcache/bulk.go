@@ -52,7 +52,8 @@ type bulk struct {
 	err    error
 	// large is set if the revision's events are too large to keep in memory.
 	large bool
-	// touched is set if the bulk delete overlapped a watched key range, so its events must be loaded. Hub.mu guards it.
+	// touched is true if the deleted keys overlapped a watched key range. The hub must then load the revision's events.
+	// Hub.mu guards this field.
 	touched bool
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -84,8 +85,7 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Ignore the error: Hub.readBulk tries again to open a read view of the store when a watcher needs the delete
-		// events.
+		// Ignore the error. If a watcher needs the delete events, Hub.readBulk tries to open the view again.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -107,8 +107,9 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked ends every [span] (a watched key range) that overlaps the bulk delete b. The hub has not loaded b's
-// events yet, so it cannot deliver them. The watchers of those spans must catch up by themselves.
+// endBulkLocked stops the live delivery of events to the watchers that the bulk delete b affects, by ending their spans
+// (see [span]). The hub cannot deliver b's events, because it has not loaded them yet. The watchers must catch up by
+// themselves.
 func (h *Hub) endBulkLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -245,8 +246,8 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete of seg, or nil if there is none. batches is the part of seg that the caller is about
-// to read. If that part is empty, bulkOf returns nil.
+// bulkOf returns the bulk delete in a [segment] of the window. The caller passes the batches that it is about to read
+// from that segment. bulkOf returns nil if there are no such batches, or if the segment has no bulk delete.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	if len(batches) == 0 {
 		return nil

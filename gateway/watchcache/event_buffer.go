@@ -18,7 +18,7 @@ type eventBuffer struct {
 	// mu guards the fields below. The atomic fields may be read without it. No other lock is taken while mu is held,
 	// and it is held only briefly.
 	mu sync.Mutex
-	// events[head:] are the retained events. Each has a sequence number: first, first+1 and so on.
+	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.first.
 	events []*Event
 	head   int
 	first  int64
@@ -62,7 +62,7 @@ func bytesOf(events []*Event) (n int64) {
 	return n
 }
 
-// dropLocked drops the n oldest events, if n is positive.
+// dropLocked drops the n oldest events. It does nothing if n <= 0.
 func (b *eventBuffer) dropLocked(n int) {
 	if n <= 0 {
 		return

@@ -43,21 +43,24 @@ type Config struct {
 	// PreloadRevisions limits how many past revisions Start reads into the window. Preloading fills at most an eighth
 	// of WindowBytes. The default is 10,000; a negative value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. Most of these versions share
-	// their memory with the window of recent events. The default is 16 MiB. The limit is lower if the store holds
-	// little data; see recentLimit.
+	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. The default is 16 MiB. A
+	// small store gets a smaller cache; see recentLimit.
+	//
+	// Most of the cached versions share their memory with the window of recent events.
 	PreviousBytes int
-	// Resources, if set, groups keys into resources. Each resource has its own [eventBuffer] of recent events. If a
-	// resource is listed repeatedly, its objects are cached.
+	// Resources, if set, maps each key to its Kubernetes resource. The hub keeps the recent events of each resource in
+	// an [eventBuffer]. It also caches the objects of resources that are listed repeatedly.
 	Resources Resources
-	// BufferEvents limits the number of events in each resource's [eventBuffer]. The default is 10,000; a
-	// negative value disables the cache of resources.
+	// BufferEvents limits the number of events in each resource's [eventBuffer]. The default is 10,000. A negative
+	// value disables these buffers and the caching of objects, except for the resources in BufferSizes.
 	BufferEvents int
 	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
 	BufferSizes map[string]int
 	// MaxBytes limits the total size of the resources' event buffers, the cached objects, and the previous values
-	// attached to events. The default is 256 MiB. Previous values take at most a quarter of it. If the store is small,
-	// the hub keeps fewer events and previous values.
+	// (PrevKv) attached to events. The default is 256 MiB.
+	//
+	// Previous values take at most a quarter of MaxBytes. If the store is small, the hub keeps fewer events and
+	// previous values; see recentLimit.
 	MaxBytes int64
 	// MaxPendingEvents limits the events that are buffered for each watched key or range (see [span]). If one revision
 	// has more events than that, watchers read it from the hub's window of recent events instead. The default is 1024.
@@ -141,7 +144,7 @@ type Hub struct {
 
 	// reads is a semaphore of size Config.MaxStoreReads.
 	reads chan struct{}
-	// attachments limits the memory of the previous values (PrevKv) that are attached to events.
+	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
 	// previousMu keeps several watchers from reading the same previous value from the store at once. The mutexes are
 	// striped by the event's revision.
@@ -171,16 +174,15 @@ type Hub struct {
 	// [span]). Hub.pos is just after this revision.
 	appended int64
 	index    index
-	// passing is set while the hub delivers new events, from [Hub.advance] until the end of [Hub.wakeStreams].
-	// Hub.fanned must not advance meanwhile, because some watchers with new events might not be in their streams'
-	// inboxes yet (invariant 4 in doc.go).
+	// passing is true from [Hub.advance] until [Hub.wakeStreams] has woken the watchers that have new events. During
+	// that time the fanned-out revision (Hub.fanned) must not rise. Otherwise a stream could report progress past
+	// events that it has not delivered (invariant 4 in doc.go).
 	passing bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
-	// previous remembers the previous values of keys, for PrevKv. It is updated only while previousWanted is
-	// positive.
+	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] is the queue of spans that dropOldLocked checks for old events. Every span that holds events is in
+	// logs[logsAt:] is a queue of the spans whose event logs dropOldLocked trims. Every [span] that holds events is in
 	// the queue exactly once.
 	logs   []*span
 	logsAt int
@@ -191,7 +193,8 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting maps each waiting stream to a revision. The hub wakes the stream once Hub.fanned reaches that revision.
+	// waiting maps a stream to the revision that it waits for. The hub wakes the stream once it has fanned out all
+	// events up to that revision (see Hub.fanned).
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -247,9 +250,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	extended := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers. Also wake it if the window has a new [segment] (a block of events), so that
-	// the hub advances h.pos. Otherwise h.pos would keep old segments in memory, because the segments form a linked
-	// list.
+	// Wake the hub if there are watchers, or if the window has a new [segment] of events. In the second case the hub
+	// must advance h.pos, which would otherwise keep the whole linked list of old segments in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
 	// revision. So either Add sees the batch, or the check below sees the new watcher.
@@ -467,7 +469,8 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then raises h.fanned to h.appended.
+// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then records that these events have
+// been fanned out (see Hub.fanned).
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -480,8 +483,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.passing = false
-	// It is safe to raise h.fanned to h.appended, even if h.appended grew while h.mu was released. That happens only
-	// when Hub.join skips events because nothing is watched, and no live watcher needs those events.
+	// [Hub.join] may have raised h.appended while h.mu was released. It does so only to skip events when nothing is
+	// watched. No live watcher needs the skipped events, so they can count as fanned out too.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -523,8 +526,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Leave this bulk delete for the next call. It may end the watched spans in h.touched, so their new
-				// events must be flushed to their logs first.
+				// First flush the events that were collected for the spans in h.touched, because a bulk delete can end
+				// those spans. The next call handles the bulk delete.
 				break
 			}
 			h.endBulkLocked(at.seg.bulk)
@@ -564,7 +567,8 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim old events from the spans' logs. To keep up, trim two more logs than the number that just received events.
+	// Trim old events from the spans' logs. The loop above queued at most len(h.touched) logs for trimming. Trim two
+	// more than that, so that the trimming does not fall behind.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -588,8 +592,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked handles an overrun: the [window] has dropped events before the hub could read them. It ends every
-// [span] (a watched key or range). The watchers of those spans must then catch up by themselves.
+// overrunLocked is called when the [window] has dropped events before the hub could read them. It stops the live
+// delivery of events to all watchers, by ending every [span]. The watchers must then catch up by themselves.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
@@ -606,7 +610,8 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Set h.passing so that skipToTailLocked does not advance h.fanned. The streams must be woken first.
+	// The streams must be woken before the skipped events count as fanned out. Setting h.passing keeps skipToTailLocked
+	// from raising h.fanned.
 	h.passing = true
 	h.skipToTailLocked()
 }

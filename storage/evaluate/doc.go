@@ -10,14 +10,14 @@
 // A request that changes a key takes the next revision only once the request can no longer fail. This ensures
 // that no revision is skipped. Until then the request is evaluated with a provisional revision.
 //
-// A MultiGroup evaluates two kinds of requests: those whose keys are in several groups (see Needs), and those that
-// involve other groups because of a lease (see ErrMultiGroup). It reads the states of all groups (storage/keyspace).
-// Meanwhile the affected groups are on hold: they evaluate no other requests.
+// A MultiGroup evaluates the requests that involve several groups. Either their keys are in several groups (see Needs),
+// or they use a lease that involves other groups (see ErrMultiGroup). A MultiGroup reads the states of all groups
+// (storage/keyspace). While it evaluates, the affected groups are on hold: they evaluate no other requests.
 //
 // The package also answers reads, from the applied state at one revision.
 //
-// An evaluation has no effect until it has succeeded. An error, or a panic, ends one request and
-// does not affect the others of its entry.
+// An evaluation changes nothing until it has succeeded. An error or a panic fails only one request. The other requests
+// in the same entry are not affected.
 //
 // Answers, revisions and events do not depend on the number of groups. TestGroups in storage/sim checks this by
 // comparing four groups with the model of a single etcd.

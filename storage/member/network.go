@@ -58,8 +58,8 @@ func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx co
 	}
 }
 
-// noteConnected records a new connection. The new connection replaces any earlier one, whose loss may have gone
-// unnoticed.
+// noteConnected records that member id has just connected. If an earlier connection was lost unnoticed, its record is
+// overwritten.
 func (nw *network) noteConnected(id uint64) {
 	nw.mu.Lock()
 	nw.connectedAt[id] = nw.cfg.Clock.Now()

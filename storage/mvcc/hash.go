@@ -27,11 +27,12 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 }
 
 // HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at the same revision,
-// maxCompacted. This is the highest compacted revision of any store, or the last argument if that is higher.
+// which it returns as maxCompacted. That revision is the maximum of minCompacted and the compacted revisions of the
+// stores.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
-	ctx context.Context, stores []*Store, rev, compacted int64,
+	ctx context.Context, stores []*Store, rev, minCompacted int64,
 ) (hash uint32, maxCompacted int64, err error) {
 	w, err := newWalk(ctx, stores, Span{}, 0, rev)
 	if err != nil {
@@ -40,19 +41,19 @@ func HashKV(
 	defer w.close()
 	// Check for a compaction only after newWalk has opened a read view of each store. If rev is not compacted now,
 	// those views contain every version to be hashed.
-	if maxCompacted = compactedIn(stores, compacted); rev < maxCompacted {
+	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// As in etcd, hash a version at or below the compacted revision only if that version is still live at rev. If no
-	// key exists at rev, use the compacted revision for this test instead.
-	anchor := rev
+	// As in etcd, a version at or below the compacted revision is hashed only if it is still live at liveRev. Normally
+	// liveRev is rev. If no key exists at rev, liveRev is the compacted revision.
+	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
 	} else if !live {
-		anchor = maxCompacted
+		liveRev = maxCompacted
 	}
 	h := newHasher()
-	err = h.addAll(w, maxCompacted, anchor)
+	err = h.addAll(w, maxCompacted, liveRev)
 	return h.sum, maxCompacted, err
 }
 
@@ -95,12 +96,12 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes that w iterates over. At or below the compacted revision, it hashes only the puts that are
-// still live at the revision given as anchor. [HashKV] explains how that revision is chosen.
-func (h *hasher) addAll(w *walk, compacted, anchor int64) error {
+// addAll hashes the changes of a [walk]. A change at or below the compacted revision is hashed only if it is a put that
+// is still live at liveRev. [HashKV] explains how liveRev is chosen.
+func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {
-			if kept, err := w.live(anchor); err != nil {
+			if kept, err := w.live(liveRev); err != nil {
 				return err
 			} else if !kept {
 				continue

@@ -14,7 +14,8 @@ type workers struct {
 	idle    atomic.Int32
 	running sync.WaitGroup
 
-	// mu is held for reading while a call is submitted. No other lock is taken while it is held.
+	// mu guards workers.closed. [workers.do] holds the read lock while it submits a call, so that the pool cannot close
+	// meanwhile. No other lock is taken while mu is held.
 	mu     sync.RWMutex
 	closed bool
 }

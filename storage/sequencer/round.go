@@ -44,11 +44,11 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests that run together. It puts every group that the requests touch on hold. A
-// group on hold evaluates no other requests.
+// round is a batch of multi-group requests that run together. While it runs, the groups of these requests are on hold:
+// they evaluate no other requests.
 type round struct {
 	epoch uint64
-	// groups is the set of raft groups that this [round] still keeps from evaluating other requests.
+	// groups is the set of raft groups that are on hold for this [round]. They evaluate no other requests.
 	groups mvcc.GroupSet
 	// calls holds the unanswered multi-group requests.
 	calls []*call
@@ -58,18 +58,17 @@ type round struct {
 	// coreEffects holds the requests' effects on the core group. It is used only if the [round] is committed as a
 	// [group.KindDecision] entry.
 	coreEffects []byte
-	// encodedEffects holds the effects on the groups other than core (otherEffects), encoded for core's raft log.
+	// encodedEffects is the encoded form of round.otherEffects. It is logged in core's [group.KindDecision] entry.
 	encodedEffects []byte
 	// otherEffects holds the effects of the batch's requests on all groups except core.
 	otherEffects []evaluate.GroupEffects
 	// evalCtx is the context for evaluating the requests. It is cancelled when the [round] ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
-	// startTime is when this batch of multi-group requests began to block other requests to its groups. It is zero if
-	// Config.Clock is nil.
+	// startTime is when this [round] began to block its groups. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// pause is the Sequencer.Pause call that this [round] serves, or nil. Such a round stops evaluation in all groups
-	// until the caller resumes them or the epoch ends.
+	// pause is nil unless this [round] serves a call of [Sequencer.Pause]. In that case the round stops evaluation in
+	// all groups, until the caller resumes them or the epoch ends.
 	pause *call
 }
 
@@ -142,9 +141,9 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's groups now, not when it is enqueued. A lease revocation needs every group that
-		// has keys with the lease, and an earlier batch of requests can add such a group while the revocation is
-		// queued. No batch is running now, so the set of groups cannot grow.
+		// NB: determine the request's groups now, not when it is enqueued. A lease revocation needs every group in
+		// which the lease has keys. While the revocation is queued, an earlier [round] can attach the lease to a key in
+		// another group. No round is running now, so the set of groups cannot grow.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -239,8 +238,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch ended while these requests were being evaluated. A running evaluation blocks the start of the next
-		// epoch, so try to begin that epoch now.
+		// The epoch ended during this evaluation. The next epoch could not begin while the evaluation was running, so
+		// try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -249,7 +248,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	for i, o := range done {
 		rd.calls[i].res, rd.calls[i].err = o.res, o.err
 	}
-	// Put the requests that were not evaluated back at the front of the queue, for the next [round].
+	// Return the unevaluated requests to the front of the queue, for the next [round].
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
 	rd.effects, rd.coreEffects, rd.otherEffects, rd.encodedEffects = effects, coreEffects, otherEffects, encoded
@@ -292,8 +291,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a batch of multi-group requests that changed nothing. The answers wait until raft
 // confirms that this member still leads the core group.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave s.round set until raft has confirmed the leadership. If the epoch ends first, endLocked can then fail the
-	// round's requests.
+	// Leave s.round set until raft has confirmed the leadership. If the epoch ends before that, endLocked needs s.round
+	// to fail the waiting requests.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -334,14 +333,14 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets the core group evaluate other requests again, before the current batch of multi-group requests
-// has finished. The next such batch must still wait until all groups have applied the current one.
+// releaseCoreLocked lets the core group evaluate other requests again, before the [round] rd has finished. The next
+// round must still wait until all groups have applied the changes of rd.
 //
-// REQUIRES: the core group has applied its part of the batch.
+// REQUIRES: the core group has applied its part of those changes.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Core has applied its part of these multi-group requests. Tell the [revline.Line] that the requests' revisions are
-	// now unapplied only in the other groups.
+	// Core has applied its part of the round's changes. Tell the [revline.Line] to wait only for the other groups
+	// before it closes the round's revisions.
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

@@ -134,8 +134,9 @@ func (s *service) size(ctx context.Context) (int, error) {
 	return size, nil
 }
 
-// members returns the members that registered first, at most size of them. It also returns the revision of the read.
-func (s *service) members(ctx context.Context, size int) ([]string, int64, error) {
+// members returns up to clusterSize members, in the order in which they registered. It also returns the revision of the
+// read.
+func (s *service) members(ctx context.Context, clusterSize int) ([]string, int64, error) {
 	var answer *clientv3.GetResponse
 	err := s.retry(ctx, func(ctx context.Context) (err error) {
 		answer, err = s.client.Get(ctx, s.prefix()+"members/", clientv3.WithPrefix(),
@@ -148,14 +149,14 @@ func (s *service) members(ctx context.Context, size int) ([]string, int64, error
 	var members []string
 	own := false
 	for _, kv := range answer.Kvs {
-		if strings.Contains(string(kv.Value), "=") && len(members) < size {
+		if strings.Contains(string(kv.Value), "=") && len(members) < clusterSize {
 			members = append(members, strings.TrimSpace(string(kv.Value)))
 			own = own || strings.HasSuffix(string(kv.Key), "/"+s.id)
 		}
 	}
 	// Fail if other members have taken all places in the cluster.
-	if len(members) == size && !own {
-		return nil, 0, fmt.Errorf("the cluster already has its %d members: use another --discovery-token, or join with --initial-cluster-state=existing", size)
+	if len(members) == clusterSize && !own {
+		return nil, 0, fmt.Errorf("the cluster already has its %d members: use another --discovery-token, or join with --initial-cluster-state=existing", clusterSize)
 	}
 	return members, answer.Header.Revision, nil
 }
@@ -172,7 +173,9 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			if answer.Err() != nil || len(answer.Events) > 0 {
-				return // If the watch failed and the error persists, s.members will return it.
+				// A watch error can be dropped. The caller reads the member list next, and that read reports any
+				// lasting failure.
+				return
 			}
 		}
 	}()
