@@ -84,13 +84,13 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. If a flag's name is a key of replacements, the flag and
-// its argument are replaced with the mapped text. Callers use this to hide local paths.
-func Command(script string, args []string, replacements map[string]string) string {
+// Command returns the command line that repeats a measurement. textByFlag maps a flag's name to a text that replaces
+// the flag and its value. Callers use such replacements to hide local paths.
+func Command(script string, args []string, textByFlag map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
-		word, ok := replacements[name]
+		word, ok := textByFlag[name]
 		switch {
 		case !ok:
 			word = args[i]

@@ -21,9 +21,9 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole predicts the size of the answer to a list request that covers all of the resource's keys.
+	// whole is the size estimate for the answer to a list of all of the resource's keys.
 	whole estimate
-	// part predicts the size of the answer to a list request that covers only some of the resource's keys.
+	// part is the size estimate for the answer to a list of only some of the resource's keys.
 	part estimate
 
 	counts [numClasses]counts

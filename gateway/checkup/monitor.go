@@ -66,10 +66,11 @@ type Monitor struct {
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples holds the samples of the last 15 minutes, oldest first. The initial sample is empty, because
-	// counters start at 0.
+	// samples holds the samples of the last 15 minutes, oldest first. It begins with an all-zero sample, which stands
+	// for the counters at startup.
 	samples []*sample
-	// latest is the newest sample. It is not always stored in samples.
+	// latest is the newest sample. It may be missing from Monitor.samples, which keeps at most one sample per
+	// sampleInterval.
 	latest *sample
 	// backups holds the times of the latest backups and snapshots that this member has served.
 	backups []time.Time
@@ -112,7 +113,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// measure samples the metrics, and adds the problems that they show to r.
+// measure takes a sample of the metrics. It adds a finding to r for each problem that the metrics show.
 func (m *Monitor) measure(r *Report) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

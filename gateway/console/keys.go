@@ -39,7 +39,7 @@ type keysPage struct {
 	Prefix  string
 	Above   []entry // the enclosing folders
 	Entries []entry
-	More    string // the name after which the next page begins
+	More    string // the name of the last entry if another page follows, or else empty
 	After   string
 	Then    pageMoment
 	// Filters holds the initial values of the page's search form: the resource kind and the namespace that
@@ -154,7 +154,7 @@ type lister struct {
 	// end is the range end, as in a Range request.
 	end []byte
 	all []entry
-	// more is the name of the page's last entry if another page follows. Otherwise it is empty.
+	// more is empty on the last page. On any other page, it holds the name of the page's last entry.
 	more string
 }
 
@@ -183,8 +183,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys sets how often the time limit (countTime) is checked: after every fewKeys keys of a folder. So a folder's
-	// first fewKeys keys are always counted, even if the time is up.
+	// fewKeys is the number of a folder's keys that are counted between two checks of the time limit, countTime. The
+	// first check also comes after that many keys, so a small folder is always counted in full.
 	fewKeys = 250
 )
 

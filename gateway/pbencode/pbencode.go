@@ -63,8 +63,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which [Event] does not preallocate space for a value at the end of an event. Growing the
-// buffer with append() is faster for such a value, because make() would first zero the memory.
+// largeValue is the minimum size of a value that [Event] treats as large. If an encoded event ends with a large value,
+// Event lets append() allocate the space for the value. That is faster than make(), which would first zero the memory.
 const largeValue = 16 << 10
 
 // Event returns the encoding of ev, without PrevKv and without a leading tag and length. It also returns a copy of

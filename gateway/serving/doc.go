@@ -5,8 +5,9 @@
 //
 //  1. A file that cannot be loaded is logged, and does not replace the one in use.
 //  2. A change to a file closes no connection. New connections always use the newest files. If client
-//     certificates are required, TLS sessions are not resumed, because a resumed session would skip a new CA file.
+//     certificates are required, TLS sessions are not resumed, because a resumed session would not be checked
+//     against a new CA file.
 //  3. A list of revoked certificates stays in force if its file becomes unreadable.
 //
-// The methods of a TLS may be called concurrently; call Run once.
+// The methods of the type [TLS] may be called concurrently. Call [TLS.Run] only once.
 package serving

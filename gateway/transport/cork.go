@@ -14,8 +14,8 @@ type Corker interface {
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork announces that the stream is about to send, so the connection holds back small messages until Uncork. Any
-	// goroutine may call it, even after the stream has ended.
+	// Cork announces that the stream is about to send. The connection then holds back small messages until Uncork. Any
+	// goroutine may call Cork, even after the stream has ended.
 	Cork()
 	// Uncork undoes Cork, and does nothing if the stream is not corked. Uncorking the last corked stream of a
 	// connection writes the held messages.

@@ -36,8 +36,8 @@ func (c *conn) read(onReady func()) error {
 			return err
 		}
 		if c.heardClosing {
-			// The client has acknowledged closingPing, which follows the first GOAWAY. All streams that it opened
-			// before the ack are now registered, so refuse new ones.
+			// The client has acknowledged the ping that the server sent after its first GOAWAY. Every stream that the
+			// client opened before the ack is now registered, so the server can refuse new streams.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -330,8 +330,8 @@ func (c *conn) admit(s *Call) *status.Status {
 // maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed is called when the client has sent all its data for call s. It closes the input of a streaming call, or
-// marks a unary call as ready to start.
+// completed records that the client has sent all its data for call s. For a streaming call, it closes the input. For a
+// unary call, it marks the call as ready to start.
 func (c *conn) completed(s *Call) {
 	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
@@ -413,10 +413,10 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked marks a call as running and returns true, if the call can start now. Otherwise it returns false, and:
-//   - does nothing if the call is already ending.
-//   - sends the refusal if the call must be refused.
-//   - postpones the call if the client has too many unread answers (see [budget]).
+// beginLocked tries to mark a call as running, and reports whether it did. It returns false in these cases:
+//   - The call is already ending.
+//   - The call must be refused. beginLocked sends the refusal.
+//   - The client has too many unread answers (see [budget]). beginLocked postpones the call.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

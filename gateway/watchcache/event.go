@@ -29,8 +29,8 @@ type Event struct {
 	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
 	// event, wireWithPrev points to Event.wire.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the size of this event and its previous value, as charged to the memory limit in [attachments].
-	// attachments.mu guards it.
+	// attached is the number of bytes that this event counts toward the memory limit for previous values (see
+	// [attachments]). It covers both the event and its previous value. attachments.mu guards it.
 	attached int64
 }
 

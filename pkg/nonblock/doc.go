@@ -5,6 +5,6 @@
 // returns at once, so it does not need the monitor. The package uses ordinary system calls for large reads and writes,
 // and for all reads and writes under the race detector.
 //
-// gateway/transport calls [Read] and [Writev] on the sockets of clients. [Wrap] is for connections below TLS and gRPC.
-// All functions are safe for concurrent use.
+// gateway/transport calls [Read] and [Writev] directly on the sockets of clients. [Wrap] adapts a net.Conn, so that TLS
+// and gRPC also read and write through this package. All functions are safe for concurrent use.
 package nonblock

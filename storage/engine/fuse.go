@@ -13,7 +13,7 @@ type Fuse struct {
 	onFailure func(error) error
 	blowing   atomic.Bool
 	blown     chan struct{}
-	err       error // set before blown is closed
+	err       error // valid once the channel Fuse.blown is closed
 }
 
 // NewFuse returns a new [Fuse]. When the database first fails, the Fuse calls onFailure to convert the error. From then
@@ -22,7 +22,7 @@ func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }
 
-// Fatal records a failure. Pass it as Config.Fatal or ReadConfig.Fatal.
+// Fatal records a failure of the database. Use this method as the callback Config.Fatal or ReadConfig.Fatal.
 func (f *Fuse) Fatal(err error) {
 	if f.blowing.CompareAndSwap(false, true) {
 		f.err = f.onFailure(err)

@@ -37,7 +37,7 @@ func setTableOptions(opts *pebble.Options) {
 // objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack tunes opts for Config.Packed: it selects strong compression, and avoids LSM compactions.
+// pack sets the options for a database with Config.Packed. They select strong compression, and avoid LSM compactions.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes

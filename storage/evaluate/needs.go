@@ -18,8 +18,8 @@ type Router interface {
 //   - for a [Mirror], which copies changes from another cluster, all groups.
 //   - for any other request, the core group.
 //
-// NB: before a group first attaches a key to a lease, it must register with the core group (see [Leases]). So such a
-// put also touches the core group, but Needs does not detect this. Evaluating the put returns ErrMultiGroup.
+// NB: the first put that uses a lease in a group also touches the core group, which must record that use (see
+// [Leases]). Needs does not detect this case. Evaluating the put returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {
@@ -43,7 +43,8 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		// A Mirror copies changes from another cluster into any group. The span below covers all keys.
+		// A Mirror copies changes from another cluster, and may write any key. The range from "\x00" to "\x00" means
+		// all keys, as in etcd.
 		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {

@@ -17,7 +17,7 @@ import (
 // entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
-// sizeStep is the approximate number of bytes that a Log appends between two records in Log.sizes.
+// sizeStep is how often a Log samples its total size (see Log.sizes): about once per this many appended bytes.
 const sizeStep = 1 << 20
 
 // Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
@@ -57,15 +57,15 @@ type Log struct {
 	truncated, last uint64
 	// terms holds the terms of the entries in [truncated, last], as runs of equal terms.
 	terms []termRun
-	// tail caches the newest entries. It ends at index last.
+	// tail caches the newest entries, up to and including the log's last entry.
 	tail     []*raftpb.Entry
 	tailSize int
 	// alone is set if the group has no other replica. The log then does not keep applied entries in its cache.
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes holds samples of Log.bytes, each with its log index, in index order. The samples are about sizeStep bytes
-	// apart.
+	// sizes holds samples of the running total of appended bytes (Log.bytes), in order of log index. BytesBehind uses
+	// them to estimate the size of a part of the log. The samples are about sizeStep bytes apart.
 	//
 	// Invariant: sizes[0].index <= truncated.
 	sizes []sizeMark
@@ -129,8 +129,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// The log begins after the entry stored.Begins. Raise the hard state's term to that entry's term, if it is lower.
-	// Raft assumes that the higher term is already stored, and never asks to write it.
+	// Raise the hard state's term to at least the term of the entry just before the log's start. Raft assumes that this
+	// term is already stored, and never asks to write it.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -189,12 +189,12 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index that the log's entries prove to be committed. The result is never lower than
-// the argument.
+// knownCommitted infers a commit index from the log's entries. The result is at least the given index.
 //
-// The stored commit index can be too low, because older releases did not write it together with the entries.
+// The inference is needed because the stored commit index can be too low: older releases did not write it together with
+// the entries.
 //
-// REQUIRES: index is committed.
+// REQUIRES: the entry at the given index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
 	// after applying the previous change.
@@ -245,7 +245,8 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable updates the in-memory log once the hard state, snapshot and entries of the raft message m are durable.
+// stable is called once the hard state, snapshot and entries of the raft message m are durable. It adds them to the
+// in-memory log.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -294,7 +295,7 @@ func (l *Log) cut(index uint64) {
 	l.last = index - 1
 }
 
-// note records the term and the size of the last entry.
+// note updates l.terms, l.bytes and l.sizes for a newly appended entry with the given term and size.
 func (l *Log) note(term uint64, bytes int) {
 	if l.terms[len(l.terms)-1].term != term {
 		l.terms = append(l.terms, termRun{l.last, term})
@@ -345,8 +346,8 @@ func (l *Log) setRaftApplied(index uint64) {
 	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
 }
 
-// Truncate drops the entries up to index, but not beyond raft's applied index. If the log ends before index,
-// Truncate does nothing.
+// Truncate drops the entries up to and including the given index. It keeps the entries that raft does not yet know to
+// be applied. If the given index is past the end of the log, Truncate does nothing.
 //
 // REQUIRES: the entries have been applied to the state, and that state is durable.
 func (l *Log) Truncate(index uint64) error {
@@ -435,12 +436,11 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries reads the entries in [lo, hi) from the in-memory cache, which holds the end of the log.
+// tailEntries looks up the entries in [lo, hi) in the in-memory cache, which holds the end of the log. It returns the
+// first index of the range that is cached, or hi if none is.
 //
-// If the whole range is cached, tailEntries passes each entry to the callback until the callback returns true, and
-// returns lo. Otherwise it reads nothing, and returns the index at which the cached part of the range begins. That
-// index is hi if no part is cached.
-func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from uint64, err error) {
+// If the whole range is cached, tailEntries also calls shouldStop for each entry, until a call returns true.
+func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if lo <= l.truncated {
@@ -456,25 +456,25 @@ func (l *Log) tailEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (from ui
 	if from > lo {
 		return from, nil
 	}
-	for ; lo < hi && !stop(l.tail[lo-l.tail[0].GetIndex()]); lo++ {
+	for ; lo < hi && !shouldStop(l.tail[lo-l.tail[0].GetIndex()]); lo++ {
 	}
 	return from, nil
 }
 
-// readEntries reads the entries in [lo, hi) from disk, and passes each to the callback. If the callback returns
-// true, reading ends early and done is true.
-func (l *Log) readEntries(lo, hi uint64, stop func(*raftpb.Entry) bool) (done bool, err error) {
+// readEntries reads the entries in [lo, hi) from disk. It calls shouldStop for each entry, until a call returns true.
+// It reports whether shouldStop ended the read.
+func (l *Log) readEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (stopped bool, err error) {
 	if lo >= hi {
 		return false, nil
 	}
 	err = l.logs.Read(l.group, lo, hi, func(e *raftpb.Entry) bool {
-		done = stop(e)
-		return !done
+		stopped = shouldStop(e)
+		return !stopped
 	})
 	if err != nil {
 		err = fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
-	return done, err
+	return stopped, err
 }
 
 // Term implements raft.Storage.

@@ -149,8 +149,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored resets the raft log to begin after the snapshot in m, once that snapshot has been restored. It then starts
-// the log writes that were queued during the restore.
+// restored is called after the snapshot in m has replaced the group's state. It resets the raft log to begin after the
+// snapshot. It then starts the log writes that were queued in the meantime.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -165,7 +165,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		// Stop at the next message with a snapshot. Later messages must wait for it, because raft requires log writes
 		// to be done in order.
 		if next.Snapshot != nil {
-			// Group.restored is called again once next.Snapshot is restored, and then resumes the deferred appends.
+			// This function runs again after next.Snapshot is installed, and continues with g.deferredAppends.
 			return
 		}
 		g.log(next)
@@ -187,8 +187,9 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// RequestLeadership tries to make this replica the leader. Normally it asks the current leader for a transfer. If
-// leaderGone is set or no leader is known, it starts an election at once, unless it is campaigning already.
+// RequestLeadership tries to make this replica the leader. Normally the replica asks the current leader for a transfer.
+// If leaderGone is set or no leader is known, the replica starts an election at once. A replica that is already
+// campaigning does not start another election.
 func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
@@ -216,9 +217,10 @@ func (g *Group) TransferLeadership(to uint64) {
 	})
 }
 
-// ReportMemberDown tells the group that a member is known to be down, so that an election need not wait for the
-// election timeout. If campaign is true, this replica starts an election at once, unless it knows of a leader other
-// than that member.
+// ReportMemberDown tells the group that a member is down, so that an election need not wait for the election timeout.
+//
+// If campaign is true, this replica also starts an election at once. It does so only if the failed member is the
+// leader, or if no leader is known.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
 		// This makes the raft leader send the member only one message at a time.

@@ -87,8 +87,9 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the maximum number of deleted keys that a log entry lists individually. A larger deletion is logged
-	// as a range or a lease. If MaxListed is 0, the limit from [group.Limits] applies.
+	// MaxListed is the maximum number of deleted keys that a log entry lists individually. If a request deletes more
+	// keys, the entry names only their key range or their lease. If MaxListed is 0, [group.Limits] supplies the
+	// default.
 	MaxListed int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats. Tests set
 	// it to run members of several versions.
@@ -129,9 +130,11 @@ const (
 	// logCacheBytes is the size of the block cache for raft logs that are stored in Pebble. The cache is small, because
 	// a raft log is read only at startup and for lagging replicas.
 	logCacheBytes = 8 << 20
-	// If the raft logs are stored in Pebble, their memtable is logMemTables times as large as the state's memtable. So
-	// the state is flushed first, and that flush truncates the logs. Most log entries are thus deleted while they are
-	// still in the memtable.
+	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's memtable. It applies only if
+	// the logs are stored in Pebble.
+	//
+	// The state's memtable is smaller, so it is flushed first. That flush truncates the logs, which deletes most log
+	// entries before they leave the memtable.
 	logMemTables = 2
 )
 

@@ -21,7 +21,7 @@ func (s Selection) has(key []byte, h Head, live bool) bool {
 
 // Selected summarizes the keys of a Selection at a revision.
 type Selected struct {
-	// At is the revision at which the keys were counted. Keys is their number, and KeyBytes is their total length.
+	// At is the revision of the count. Keys is the number of selected keys, and KeyBytes is their total length.
 	At, Keys, KeyBytes int64
 	// First and Last are inclusive bounds of the selected keys.
 	First, Last []byte
@@ -86,13 +86,13 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// s.Compacted() may exceed s.Revision() if the latest changes were in other groups. The compacted revision is fully
-	// applied too, because a compaction takes effect only after all earlier changes are applied.
+	// A compaction takes effect only after all earlier changes are applied, so the compacted revision counts as
+	// applied. It can exceed s.Revision() if the latest changes were in other groups.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts the keys of a lease by reading the lease's attachments ('a' rows). These rows reflect
-// only the newest state.
+// selectAttached counts the keys that are attached to a lease. It reads the lease index (the 'a' rows), which has no
+// old versions. So it can count only at the newest applied revision.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
 	compacted := s.Compacted() // Read before opening the view, so that the view has all changes up to this revision.
 	lower, upper := s.group.span()

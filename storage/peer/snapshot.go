@@ -108,8 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the current connection is a [callback], the peer opened it at this member's request. This member then probably
-	// cannot dial the peer, so ask for another callback first.
+	// If the peer had to open the current connection (a [callback]), this member probably cannot dial the peer. In that
+	// case, ask the peer to open the new connection too, and dial only if that fails.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -181,8 +181,8 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 // error is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots. Retries may fail the same way for hours. Snapshots of
-// other groups may succeed in between, so a success does not reset the throttle.
+// snapshotErrors throttles the log lines about failed snapshots, because one group's snapshot may fail the same way for
+// hours. A successful snapshot does not reset the throttle, because it may belong to another group.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // keyed by the sender's member ID
@@ -220,7 +220,7 @@ func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
 	stream stream
-	// err is sticky: once it is set, next returns it.
+	// err is the first error that snapshotReceiver.next returned. All later calls return it too.
 	err error
 }
 

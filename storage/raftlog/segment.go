@@ -13,9 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is a number of segments (log files). A group's log is copied to a new segment if the log is short and
-	// begins at least this many segments back. Without the copy, an idle group would prevent old segments from being
-	// reused or removed.
+	// minCopyAge is the age, in segments, at which a group's short log is copied to the newest segment. A log's age is
+	// that of its first entry. Without the copy, an idle group would prevent old segments from being reused or removed.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -179,7 +178,8 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 			return true
 		})
 		if err != nil {
-			continue // Do not copy this group's log to the new segment. A later read of its entries reports the error.
+			// Do not copy a log that cannot be read. Ignore the error here, because a later read will report it.
+			continue
 		}
 		changes = append(changes, c)
 		left -= bytes

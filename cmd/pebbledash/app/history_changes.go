@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// formatSummary returns the summary of r, escaped for a terminal. In a table, the caller must put the result in
-// the last column, because its colour codes would misalign any later columns.
+// formatSummary returns the summary of r, escaped for a terminal. In a table, the summary must be the last column,
+// because colour codes would misalign the columns after it.
 func formatSummary(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {
@@ -29,8 +29,7 @@ func formatSummary(r *historyclient.Record, coloured bool) string {
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
 }
 
-// wideTable is the value of the --wide flag. Its methods build the rows of a table of changes, and add extra columns if
-// the value is true.
+// wideTable builds the rows of a table of changes. It is true if --wide is set, and the rows then have extra columns.
 type wideTable bool
 
 func wideFlag(cmd *cobra.Command) *wideTable {

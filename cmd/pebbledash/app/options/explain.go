@@ -23,7 +23,8 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		if short := unknown.GetSpecifiedShortnames(); short != "" { // etcd accepts -name for --name, so this may be a mistyped long flag.
+		// etcd accepts -name for --name. So an unknown flag with a single dash may be meant as a long flag.
+		if short := unknown.GetSpecifiedShortnames(); short != "" {
 			given, _, _ = strings.Cut(short, "=")
 		}
 		if meant := nearest(given, names); meant != "" {

@@ -72,8 +72,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Now that the volume has been read, check that the claim is still missing. If another client has just restored the
-	// claim, the volume may be bound to it again, and reserving the volume would break that binding.
+	// Check that the claim is still missing. Another client may have just restored the claim and bound the volume to
+	// it. Reserving the volume would break that binding. This check must follow the read of the volume.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the claim: %w", err)
