@@ -28,7 +28,7 @@ type File struct {
 	Rows  []Row       `json:"-"`
 }
 
-// Row holds one server's measurements for one row of a table.
+// Row holds one server's measurements for one row of a table of benchmark results.
 type Row struct {
 	Sheet string `json:"sheet"`
 	Title string `json:"title"`
@@ -41,7 +41,8 @@ type Row struct {
 	Values Values `json:"values"`
 }
 
-// Values are measurements by column. A missing measurement is NaN, and null in JSON.
+// Values maps a column's title to the measurements in that column. A missing measurement is NaN, which is encoded as
+// null in JSON.
 type Values map[string][]float64
 
 // MarshalJSON writes null for values that JSON cannot represent.
@@ -92,7 +93,7 @@ func (f *File) Write(w io.Writer) error {
 	return nil
 }
 
-// maxLineBytes bounds a line of a file.
+// maxLineBytes is the maximum length of a line in a record file.
 const maxLineBytes = 1 << 20
 
 // Read parses a record file from r.

@@ -33,7 +33,7 @@ const kvService = "/etcdserverpb.KV/"
 type call struct {
 	class Class
 	key   []byte
-	// list is the request if it is a Range with a range end, and nil otherwise.
+	// list is set if the request is a RangeRequest with a non-empty RangeEnd.
 	list *pb.RangeRequest
 	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest

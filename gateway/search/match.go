@@ -88,8 +88,9 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains every search word that its key lacks
-// (m.missingWords). A Secret's value never matches a search word.
+// matches reports whether a value satisfies the label selector and contains all of m.missingWords. These are the search
+// words that needsValue did not find in the key. A Secret's value never matches a search word.
+//
 // REQUIRES: the value comes from objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {

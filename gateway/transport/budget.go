@@ -18,32 +18,36 @@ import (
 //
 // Invariant: on an open connection, budget.waiting is empty unless the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers. It includes the room reserved for read-only calls that run again
-	// because their first answer did not fit.
+	// bytes is the memory charged for queued answers, plus the memory reserved for retries. The server retries a
+	// read-only call if it had to drop the call's first answer for lack of room.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers. A connection has a separate memory [budget] for the queued answers of each kind. This
-// reduces the number of calls that one slow client can delay when several clients share a connection through a proxy.
+// These constants are the kinds of answers, and index conn.budgets. Each kind has its own memory [budget].
+//
+// Several clients may share a connection through a proxy. With separate budgets, one slow client delays fewer calls of
+// the other clients.
 const (
-	// keptAnswers is the index of the memory [budget] for short answers, and for the answers of calls that are unsafe
-	// to repeat. When this budget is full, the server still queues such answers, but new calls must wait.
+	// keptAnswers are short answers, and the answers of calls that are unsafe to repeat. If their memory [budget] is
+	// full, the server still queues them, but makes new calls wait.
 	keptAnswers = iota
-	// fittingReads selects the memory [budget] for read-only calls whose answers fit into the stream's send window.
-	// Only connection-level flow control can delay these answers.
+	// fittingReads are answers that fit into their stream's send window, and belong to read-only calls. Only
+	// connection-level flow control can delay them.
 	fittingReads
-	// wideReads selects the memory [budget] for read-only calls whose answers exceed the stream's send window. These
-	// answers wait until the client reads that stream.
+	// wideReads are answers that exceed their stream's send window, and belong to read-only calls. Such an answer
+	// stays queued until the client reads from its stream.
 	wideReads
 	answerKinds
 )
 
-// errUnread replaces a large answer if the connection has too many unread answers, that is, if their [budget] has
-// reached maxOverdrawn. The error's gRPC code must not suggest that the call was refused. Clients would otherwise retry
-// a write that has already taken effect.
+// errUnread is sent instead of a large answer if the connection's unread answers use too much memory (see
+// maxOverdrawn).
+//
+// NB: the gRPC code must not suggest that the call was refused. Clients would otherwise retry a write that has already
+// taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
@@ -65,8 +69,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns the number of bytes that an answer of the given size takes from the connection's memory [budget].
-// The charge does not shrink while the answer is sent, because one unsent byte may keep the whole buffer in memory.
+// chargeOf returns the number of bytes to charge to a memory [budget] for an answer of the given size. The charge stays
+// the same until the whole answer is sent, because one unsent byte may keep the whole buffer in memory.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked counts the call's answer against budget b. If the call has already reserved room in b, the new charge
@@ -94,8 +98,8 @@ func (c *conn) dischargeLocked(s *Call) {
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// The request stays in memory while the call waits for room in b. Count the request against maxIncompleteBytes,
-	// like a partly received message.
+	// The request stays in memory while the call is postponed. So count it against maxIncompleteBytes, like a partly
+	// received message.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)

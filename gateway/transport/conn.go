@@ -26,7 +26,7 @@ const (
 type conn struct {
 	server *Server
 	nc     net.Conn
-	// base is the parent context of all calls. It carries the peer.
+	// base is the parent context of all calls. It carries gRPC's peer.Peer, which describes the client.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// copyOutput is set if all output must be copied into one buffer before it is written. Otherwise a layer such
 	// as TLS would make a separate write for each buffer.
@@ -78,8 +78,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the number of bytes in partly received messages and in the requests of postponed calls. A call is
-	// postponed until the client has read earlier answers (see [budget]).
+	// unfinished is the number of request bytes that count against maxIncompleteBytes. It covers partly received
+	// messages, and the requests of calls that wait for room in a memory [budget].
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
@@ -89,8 +89,8 @@ type conn struct {
 	// pingedAt is the value of the coarse clock Server.ticks when a keepalive ping was sent. It is 0 if no ping awaits
 	// an answer.
 	pingedAt uint32
-	// lastAnswers is the [Answers] collector that most recently answered a call of this connection. Answers.Add checks
-	// it, so that the collector does not record the same connection again for every answer. Answers.Send clears it.
+	// lastAnswers is the [Answers] value that most recently added this connection to its list of connections to flush.
+	// Answers.Add checks this field to avoid adding the connection once per answer. Answers.Send clears the field.
 	lastAnswers *Answers
 
 	sender
@@ -228,8 +228,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked stops counting the memory of the call's request against the connection's limits. The call also gives up
-// its permission to send a large request, or its place in the queue for that permission (see [uploads]).
+// releaseLocked stops counting the memory of the call's request against the connection's limits. It also removes the
+// call from the active or waiting [uploads] of large requests.
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

@@ -202,8 +202,8 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		// Keep the blob if its file number differs: this manifest edit has then added a replacement file with the same
-		// ID.
+		// An edit can replace a blob file: it adds a file with the same ID and a new file number, and deletes the old
+		// file. Compare the file numbers, so that the replacement is kept.
 		if have.number == b.number {
 			delete(l.blobs, b.id)
 		}

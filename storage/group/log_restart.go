@@ -13,8 +13,8 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. Its rows replace the state. With them, a marker row records the snapshot's index and term (see
-//     mvcc.Store.Restored).
+//  1. The snapshot's rows replace the state. This step also writes a marker row that holds the snapshot's index and
+//     term (see mvcc.Store.Restored).
 //  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
 //     makes the log begin after the snapshot.
 //
@@ -26,7 +26,8 @@ import (
 //   - The state's applied index and term equal the marker's, because no entry is applied between the steps.
 //   - The log has no entry with that index and term.
 //
-// If finishRestore finds both signs, it does step 2. In any other case, a log that lags its state is damaged.
+// If finishRestore finds both signs, it does step 2. Without both signs, a log that ends before the state's applied
+// index is treated as damaged.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -49,11 +50,10 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The replica has received a snapshot, and always bootstraps its log before that (see BeginEmpty). So a log that is
-	// not bootstrapped means that the replica has lost its log, including its vote. Do not hide that loss by starting a
-	// new log.
+	// A replica always bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not
+	// bootstrapped here, the replica has lost its log and its vote. Starting a new log would hide that loss.
 	if !l.begun || index < l.truncated {
-		return nil // Log.start reports the damage.
+		return nil // Log.start will report that the data directory is damaged.
 	}
 	got, err := l.termLocked(index)
 	switch {

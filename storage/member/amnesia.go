@@ -16,8 +16,8 @@ import (
 // An initial member with an empty raft log is either new or has lost its data. So it drops all raft messages until
 // enough peers confirm that it has never served clients. Peers that assign keys to groups differently do not count.
 //
-// checkNew and checkRestored ask the peers the same question earlier, during startup. They are not enough, because they
-// let the member start if no peer answers.
+// During startup, checkNew and checkRestored also ask the peers whether this member has served clients. Those checks
+// are not enough, because they let the member start if no peer answers.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -81,9 +81,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. Either could
-		// be wrong: as far as the peer knows, no member has served clients yet. Keep asking until one of the two is
-		// part of a running cluster.
+		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. Only a
+		// running cluster can settle which one, and the peer knows of no member that has served clients. So do not stop
+		// this member. Return an error, which makes the caller ask again.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
 				"peer", FormatID(other), "error", mismatch)
@@ -92,9 +92,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that this member is new, but the peer may have lost its data too. Trust the peer if it lists a
-		// member that has served clients, because a peer without data could not know that. Otherwise wait until this
-		// member and the confirming peers form a quorum.
+		// The peer says that this member is new, but the peer may have lost its data too. If the peer knows of any
+		// member that has served clients, the peer still has its data, so trust it. Otherwise wait for more
+		// confirmations, until they form a quorum together with this member.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

@@ -131,7 +131,7 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 	return sl.network.callMember(ctx, leader, method, payload)
 }
 
-// awaitChange waits until a leader may have changed, or until one tick has passed.
+// awaitChange waits until the sequencer or a group's leader may have changed. It waits for at most one raft tick.
 func (sl *sequencerLink) awaitChange(ctx context.Context) error {
 	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
 }

@@ -23,9 +23,9 @@ import (
 //
 //  1. A revision with a BulkDelete changes no key twice. So a BulkDelete deletes only versions from earlier
 //     revisions.
-//  2. A reader loads the list of pending BulkDeletes before it opens its view (Store.view). So a BulkDelete
-//     that is missing from the list either has all its tombstones in the view, or is newer than the revision
-//     being read.
+//  2. A reader loads the list of pending BulkDeletes before it opens its iterator (Store.view). So the reader can
+//     ignore any BulkDelete that is not in the list. Either that BulkDelete has finished and the iterator sees all
+//     its tombstones, or it is newer than the revision being read.
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -81,16 +81,16 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete at or before revision upTo deletes the version of key that was written at
-// revision mod. getLease returns the version's lease, and is called only if needed.
-func (bd bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int64, error)) (bool, error) {
-	h := Head{Mod: mod}
+// deletes reports whether any of the BulkDeletes removes the version of key that was written at modRev. It ignores
+// BulkDeletes after maxRev. getLease returns the version's lease, and is called only if needed.
+func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
+	h := Head{Mod: modRev}
 	known := false
 	for _, d := range bd {
-		if d.Rev.Main > upTo {
+		if d.Rev.Main > maxRev {
 			break
 		}
-		if d.Lease != 0 && d.Rev.Main > mod && !known {
+		if d.Lease != 0 && d.Rev.Main > modRev && !known {
 			var err error
 			if h.Lease, err = getLease(); err != nil {
 				return false, err
@@ -105,16 +105,16 @@ func (bd bulkDeletes) deletes(key []byte, mod, upTo int64, getLease func() (int6
 }
 
 // deletesHead reports whether a BulkDelete in bd deletes a version of key. h is that version's metadata. BulkDeletes
-// with a revision greater than upTo are ignored.
-func (bd bulkDeletes) deletesHead(key []byte, h Head, upTo int64) bool {
-	return bd.next(key, h, upTo) != 0
+// with a revision greater than maxRev are ignored.
+func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
+	return bd.next(key, h, maxRev) != 0
 }
 
 // next returns the revision of the first BulkDelete that deletes the given version. It ignores BulkDeletes after
-// revision upTo, and returns 0 if it finds none.
-func (bd bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
+// maxRev, and returns 0 if it finds none.
+func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
-		if d.Rev.Main > upTo {
+		if d.Rev.Main > maxRev {
 			break
 		}
 		if d.Deletes(key, h) {
@@ -124,14 +124,14 @@ func (bd bulkDeletes) next(key []byte, h Head, upTo int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete in bd may need the row that attaches key to lease (an 'a' row). A
-// BulkDelete that revokes a lease reads these rows to find the lease's keys.
+// mayUseRow reports whether any of the BulkDeletes may need the row that attaches key to lease. A BulkDelete that
+// revokes a lease finds the lease's keys by reading such rows.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// The needs method reports whether a BulkDelete in bd still needs the lease attachment ('a' row) of the given lease and
-// key. Unlike mayUseRow, it ignores a BulkDelete that has already processed the key.
+// needs reports whether any of the BulkDeletes has yet to process the row that attaches key to lease. Unlike mayUseRow,
+// it ignores a BulkDelete that is already past the key.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -140,26 +140,26 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether a BulkDelete in bd could have deleted key while the key was attached to the given lease. If
-// so, the row that attaches the key to that lease (its 'a' row) might be stale.
+// mayDetach reports whether any of the BulkDeletes could have deleted key, assuming that key was attached to lease. If
+// so, the row that records this attachment might be stale.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// The in method returns the BulkDeletes that may delete keys in span at or before revision upTo.
-func (bd bulkDeletes) in(span Span, upTo int64) (some bulkDeletes) {
+// in returns the BulkDeletes that may delete keys within span. It ignores BulkDeletes after maxRev.
+func (bd bulkDeletes) in(span Span, maxRev int64) (some bulkDeletes) {
 	for _, d := range bd {
-		if d.Rev.Main <= upTo && d.Touches(span) {
+		if d.Rev.Main <= maxRev && d.Touches(span) {
 			some = append(some, d)
 		}
 	}
 	return some
 }
 
-// before returns the BulkDeletes at revisions below main.
-func (bd bulkDeletes) before(main int64) bulkDeletes {
+// before returns the BulkDeletes whose main revision is less than rev.
+func (bd bulkDeletes) before(rev int64) bulkDeletes {
 	n := 0
-	for n < len(bd) && bd[n].Rev.Main < main {
+	for n < len(bd) && bd[n].Rev.Main < rev {
 		n++
 	}
 	return bd[:n]
@@ -173,8 +173,8 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view opens an iterator, and also returns the pending BulkDeletes. Their tombstones are not all written yet, so the
-// iterator might still see the keys that they deleted.
+// view returns a new iterator and the pending BulkDeletes. A pending BulkDelete has not written all its tombstones yet,
+// so the iterator might still see keys that are already deleted.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
@@ -186,7 +186,7 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// A raft snapshot has replaced the rows since the call of s.pending. The result of that call may lack the
+		// A raft snapshot was ingested after the list of pending BulkDeletes was loaded. The list may lack the
 		// snapshot's BulkDeletes, so try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err

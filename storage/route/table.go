@@ -39,7 +39,7 @@ type Table struct {
 	owners  []mvcc.GroupID
 }
 
-// routed is a group with the keys that it owns.
+// routed pairs a group with the keys that are routed to it.
 type routed struct {
 	Group
 	// names lists the group's keys and key prefixes. A name that ends in a slash is a prefix.
@@ -177,9 +177,9 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end of span or the end of the table's i-th key range, whichever comes first. more reports whether
+// cut returns the end of span or the end of the table's i-th key range, whichever comes first. It also reports whether
 // span continues past that range.
-func (t *Table) cut(i int, span mvcc.Span) (end []byte, more bool) {
+func (t *Table) cut(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {
 			return next, true

@@ -37,8 +37,8 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// If several of the command's arguments select the same object, the first one wins. Put the most specific ones
-	// first.
+	// Sort the targets from most to least specific. If several targets select the same object, the plan uses the first
+	// of these targets.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
 
 	plan, err := u.planOnce(prefix)
@@ -147,8 +147,8 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object in t that has changed since hr.from. If t names a single object, that object is
-// reported even if unchanged.
+// changes calls fn for each of the target's objects that has changed since the moment hr.from. If the target names a
+// single object, fn is called even if that object is unchanged.
 func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	hr.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"

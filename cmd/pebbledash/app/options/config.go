@@ -129,8 +129,8 @@ type CompletedConfig struct {
 	// GroupQuotaBytes holds the quotas of individual groups.
 	GroupQuotaBytes map[string]int64
 
-	// Automatic compaction retains either the revisions of the last CompactionPeriod, or the last CompactionRevisions
-	// revisions. Automatic compaction is disabled if both are 0.
+	// CompactionPeriod is how long automatic compaction retains revisions. Alternatively, CompactionRevisions is how
+	// many revisions it retains. Automatic compaction is disabled if both are 0.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
@@ -138,8 +138,8 @@ type CompletedConfig struct {
 	InitialCorruptCheck bool
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is how often the core group's leader checks for a new compaction. If there was one, that
-	// leader compares the data of all members. 0 means never.
+	// CompactHashCheckTime is like CorruptCheckTime, but the leader compares the members' data only if there has been a
+	// new compaction. 0 means never.
 	CompactHashCheckTime time.Duration
 
 	// SlowRequest is the threshold for logging a call as slow. 0 selects the default.
@@ -162,7 +162,7 @@ type CompletedConfig struct {
 	Tracing TracingConfig
 	Log     LogConfig
 
-	// Flags holds all flags with the values that the user gave.
+	// Flags holds all of the server's flags and their parsed values.
 	Flags cliflag.NamedFlagSets
 
 	// Warnings are logged when the server starts, for example about a flag without effect.

@@ -20,8 +20,8 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// The action "same" means that there is nothing to restore, for example because the object is unchanged. The plan
-	// omits such objects.
+	// same is the Action for an object that has nothing to restore, such as an unchanged object. The plan omits these
+	// objects.
 	same
 )
 
@@ -53,7 +53,8 @@ type Step struct {
 	Reason string
 	// Risk is the irreversible effect of the step, or "".
 	Risk string
-	// Urgent is set if Action is Refuse and the user must act at once to avoid losing data. Reason explains how.
+	// Urgent is set on a refused step if the user must act at once to avoid losing data. Step.Reason then contains the
+	// instructions.
 	Urgent bool
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
@@ -66,16 +67,16 @@ type Step struct {
 	// onDemand marks a namespace, CustomResourceDefinition or PersistentVolumeClaim that is created only if other
 	// steps need it.
 	onDemand bool
-	// needs are steps that must succeed first.
+	// needs lists the steps that must succeed before this step runs.
 	needs []*Step
-	// reserves is set if the step points a PersistentVolume's claimRef at a PersistentVolumeClaim that the undo
-	// recreates.
+	// reserves is true if this step reserves a PersistentVolume for a PersistentVolumeClaim that the undo recreates.
+	// The step does so by setting the volume's claimRef.
 	reserves bool
-	// isBound is set if an existing PersistentVolumeClaim still has its old volume, or if it had none. The old volume
-	// is the one in Step.old.
+	// isBound is set if an existing PersistentVolumeClaim does not need to be rebound. Either the version to restore
+	// (Step.old) names no volume, or it names the volume that the claim uses now.
 	isBound bool
-	// refusal is the error that was passed to Step.refuse. It is nil if the step was refused in another way, such as by
-	// Step.skip.
+	// refusal is the error that was passed to Step.refuse. NB: it can be nil even if Action is Refuse, because
+	// Step.skip sets Action without recording an error.
 	refusal error
 	failed  bool
 }
