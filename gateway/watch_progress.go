@@ -41,8 +41,9 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. It stays fixed until that notification is sent,
-	// so that newer reads cannot delay the notification forever. Only the stream's goroutine uses awaitedRev.
+	// awaitedRev is a copy of wantedRev that stays fixed until the watch has reported that revision. Waiting for
+	// wantedRev itself could delay the notification forever, because kube-apiserver's reads keep raising it. Only the
+	// stream's goroutine uses awaitedRev.
 	awaitedRev int64
 }
 
@@ -81,8 +82,8 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	}
 }
 
-// raiseWantedRev raises p.wantedRev to revision and returns true. The watch then owes the client a progress
-// notification. If p.wantedRev or p.reportedRev has already reached revision, raiseWantedRev only returns false.
+// raiseWantedRev raises p.wantedRev to revision, unless p.wantedRev or p.reportedRev is already that high. It reports
+// whether it raised p.wantedRev. If so, the watch owes the client a progress notification.
 func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
 		before := p.wantedRev.Load()
@@ -135,8 +136,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	}
 	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
 	for w := range ws.progressWatches {
-		// Up to two progress notifications may be due: one that is pending from earlier (awaitedRev), and one for the
-		// newest revision that kube-apiserver waits for (wantedRev). Each call of pushProgressOf sends at most one.
+		// Call pushProgressOf twice, because each call sends at most one notification. Two can be due: one left over
+		// from an earlier request for progress (awaitedRev), and one for the newest request (wantedRev).
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

@@ -24,8 +24,8 @@
 //
 // # Access
 //
-//  1. A caller has the permissions of its user in the store, as with the operators' API. Every read of
-//     keys checks these permissions (read.go).
+//  1. A caller is identified as one of the store's users, as with the operators' API. Every read of
+//     keys checks that user's permissions (read.go).
 //  2. If the store has no users and requires no certificates, only local requests are served. Their Host
 //     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
@@ -34,6 +34,6 @@
 //
 // # Large stores
 //
-// A page limits its reads by key count or by time, and shows a note if it stops early. Only the count of the
-// stored resources is unlimited; it runs in the background.
+// A page limits its reads by key count or by time, and shows a note if it stops early. The only exception is
+// counting the stored resources, which has no limit and runs in the background.
 package console

@@ -6,7 +6,7 @@
 //
 //  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. A call on the trusted connection can
 //     impersonate a client, but only while that client's own call is running. A call on the untrusted connection
-//     never impersonates a client, because clients control the call's metadata.
+//     never impersonates a client: its metadata comes from a client, which could forge another client's caller ID.
 //  2. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.

@@ -164,12 +164,12 @@ func (r *release) units() (template, unit []byte, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	// replace is like bytes.Replace, but sets err unless old occurs exactly once.
-	replace := func(in []byte, old, by string) []byte {
-		if n := bytes.Count(in, []byte(old)); n != 1 && err == nil {
-			err = fmt.Errorf("pebbledash@.service contains %q %d times, expected once", old, n)
+	// replace is like bytes.Replace, but sets err unless oldText occurs exactly once.
+	replace := func(in []byte, oldText, by string) []byte {
+		if n := bytes.Count(in, []byte(oldText)); n != 1 && err == nil {
+			err = fmt.Errorf("pebbledash@.service contains %q %d times, expected once", oldText, n)
 		}
-		return bytes.Replace(in, []byte(old), []byte(by), 1)
+		return bytes.Replace(in, []byte(oldText), []byte(by), 1)
 	}
 	// The package installs the program in /usr/bin.
 	template = replace(template, "ExecStart=/usr/local/bin/", "ExecStart=/usr/bin/")

@@ -21,7 +21,7 @@
 // and up to four of them may be in flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
-// A very large entry is logged in pieces, and entries of other groups pass between them.
+// A very large entry is logged in pieces, so that other groups can log their entries between the pieces.
 //
 // # Files
 //
@@ -44,16 +44,16 @@
 //
 // # Invariants
 //
-// The sequencer is the member that leads the core group, and an epoch is its term in that role. The first entry of
-// an epoch in each group is called the fence (docs/protocol.md, 3).
+// The sequencer is the member that leads the core group. An epoch is one member's time as the sequencer. The first
+// entry of an epoch in each group is called the fence (docs/protocol.md, 3).
 //
 //  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
 //     evaluates requests, and only after it has applied its fence in this group. Each entry carries its epoch
 //     and its number within that epoch. A replica drops an entry unless it is the next entry of the latest
 //     fence's epoch.
 //  2. A caller is answered after this replica has applied the caller's entry. A request that changed nothing
-//     has no entry, and its answer waits for two things. Every entry that its evaluation saw must be applied.
-//     And after the evaluation, a quorum must confirm that this member is still the sequencer.
+//     has no entry. Its answer waits until every entry that its evaluation saw is applied. The answer also waits
+//     until a quorum confirms, after the evaluation, that this member is still the sequencer.
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //

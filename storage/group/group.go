@@ -65,18 +65,18 @@ type Observer interface {
 	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
 	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before a received snapshot becomes readable. floor is a revision: the snapshot may lack
-	// versions below it.
-	Restoring(floor int64)
+	// Restoring is called before a received snapshot becomes readable. The snapshot might lack the key versions that
+	// reads below floorRev need.
+	Restoring(floorRev int64)
 	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
-	// LeadershipChanged is called on the group's loop when this replica starts or stops leading. A new leader first
-	// applies all entries of earlier terms, and then reports its term. A term of 0 means that the replica has stopped
-	// leading.
+	// LeadershipChanged is called on the group's loop when this replica starts or stops leading. On a new leader, it is
+	// called with the leader's term once all entries of earlier terms are applied. When the replica stops leading, it
+	// is called with term 0.
 	LeadershipChanged(term uint64)
 	// Fenced is called on the group's loop after the group applies a fence, the entry that begins a sequencer's epoch.
-	// completed is the ID of the last multi-group change that the group has completed.
-	Fenced(epoch, completed uint64)
+	// lastCompleted is the ID of the last multi-group change that the group has completed.
+	Fenced(epoch, lastCompleted uint64)
 	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()
 	// Configured is called when raft can accept the next configuration change. It is called after Applied or Restored
@@ -190,8 +190,8 @@ type Group struct {
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
-	// cutting holds the requests of the large entry that Group.cut is splitting into several raft entries. They are
-	// neither queued nor in flight.
+	// cutting holds the requests of a large entry while Group.cut splits that entry into pieces. During that time the
+	// requests are neither queued nor in flight, so Group.failAll looks for them here.
 	cutting []*Proposal
 	// kept is the length of Group.queue after dropAbandoned last scanned it. The next scan is due when the queue is
 	// twice as long. Each tick resets this field to 0, to force a scan.
@@ -351,8 +351,8 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	// g.handle can end this goroutine before it has queued all the requests in box.proposals. Move those requests to
-	// g.queue, so that failAll fails them too.
+	// A fatal disk error can end this goroutine inside g.handle, while requests are still in box.proposals. Move them
+	// to g.queue on exit, so that failAll fails them too.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
@@ -366,8 +366,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Empty the inbox even if the loop was woken by a tick. During a long log append, new requests do not wake the
-		// loop, so cancelled requests could otherwise pile up in the inbox.
+		// Empty the inbox after a tick too, so that g.handle can drop cancelled requests. They would otherwise pile up
+		// in the inbox during a long log append, when new requests do not wake the loop.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -401,7 +401,7 @@ func (g *Group) tick() {
 	}
 	g.reads.ticks++
 	// Force the next call of dropAbandoned to scan the queue for cancelled requests. Normally it scans only after the
-	// queue has doubled in length. A queue that is more than half full cannot double, so it would never be scanned.
+	// queue has doubled in length. But the queue is limited to maxQueued requests, so a long queue would never double.
 	//
 	// NB: do not call dropAbandoned here, because tick can run while evaluateEntry iterates over the queue.
 	g.kept = 0
@@ -458,13 +458,15 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		// Refuse to become the leader. This member lags in other groups, so it would give up the leadership again at
-		// once.
+		// Refuse the leadership of core, because this member lags in some group. Core's leader is the sequencer, which
+		// needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// The group's only remaining voter is campaigning, and still needs the vote of this removed replica. Raft
-		// refuses a candidate whose log is behind, so rewrite the vote request to make the candidate's log look newer.
-		// Raft still grants only one vote per term.
+		// This replica has been removed, and the group's last voter is campaigning. That voter needs this replica's
+		// vote until it learns that the removal is committed (see isLastVoter).
+		//
+		// Raft would refuse the vote if the candidate's log is behind, so make that log look newer. This is safe,
+		// because no entry was committed without the last voter. Raft still grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -570,9 +572,12 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If m changes only the commit index, log saves a sync by writing
 // that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). After a restart, the commit index only
-	// has to cover the second-to-last configuration change in the log. The index on disk always does. A leader proposes
-	// a change only after the previous change has committed, and each change is written together with the commit index.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). Raft requires that a restarted
+	// replica's configuration is at most one change behind its log. So the commit index on disk must cover all
+	// configuration changes in the log except the last.
+	//
+	// This always holds. A leader proposes a change only after the previous change has committed, and each change is
+	// written together with the newest commit index.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -589,8 +594,8 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// If this replica is the only voter, the group's loop writes the log itself. The loop would otherwise be idle
-	// until the append is durable.
+	// If this replica is the only voter, write the log directly on the group's loop. Handing the append to the log
+	// writer would gain nothing, because the loop would be idle until the append is durable.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		// Count the write as in progress. If it succeeds, its callback (g.written) decrements the count.
@@ -736,8 +741,8 @@ func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 // Bootstrap writes the initial state and log of a group. It is safe to retry after a failure. All voters must pass the
 // same arguments.
 //
-// memberRows maps member IDs to the members' descriptions to store, and may be empty. flushState must make the state
-// durable.
+// memberRows holds the encoded description of each member, by member ID. It may be empty. flushState must make the
+// state durable.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {

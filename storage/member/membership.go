@@ -35,7 +35,7 @@ type membership struct {
 
 	// changed is notified when the members, or a group's replicas, have changed.
 	changed notifier
-	// loadMu is held while the members are read from core's state. mu may be taken after it.
+	// loadMu is held while the members are read from core's state. Lock order: loadMu before mu.
 	loadMu sync.Mutex
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held

@@ -63,8 +63,8 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn reports whether replica i is more than group.MaxLeadLag entries behind the sequencer. It takes the sequencer's
-// log index from the newest [revline.Promise].
+// lagsIn reports whether this member lags more than group.MaxLeadLag entries behind the sequencer in the group of
+// ps.backend.replicas[i]. It takes the sequencer's log index from the newest [revline.Promise].
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

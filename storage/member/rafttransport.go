@@ -42,15 +42,13 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: linearizable reads wait for it.
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. Whether it can wait depends on which member is the sequencer:
-		//   - If this member is the sequencer, the append can wait. The commit index alone does not advance the
-		//     receiver's revision: the receiver also needs the next entry or [revline.Promise].
-		//   - If another member is the sequencer, the append is urgent. The sequencer needs the commit index to
-		//     answer requests.
+		// An append without entries carries only the commit index. If this member is the sequencer, it is safe to delay
+		// such an append: the receiver cannot advance its revision until the next entry or [revline.Promise] arrives.
+		// Any other member sends the append at once, because the sequencer needs the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// A successful response may be delayed if it has the same index as the previous response, because it then
-		// acknowledges no new entries.
+		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe
+		// to delay.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

@@ -19,16 +19,17 @@ type bulkKeys struct {
 	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
 	// range.
 	scan *Scanner
-	// attached iterates over the lease's attachments ('a' rows), which list its keys. It is set only if the bulk delete
-	// removes a lease's keys.
+	// attached is an iterator over the lease's rows in the lease index, one row per key. It is nil unless the bulk
+	// delete removes a lease's keys.
 	attached *engine.Iterator
-	// data looks up the versions of each attached key. It is set only if the bulk delete removes a lease's keys.
+	// data is an iterator for looking up the versions of the lease's keys. It is nil unless the bulk delete removes a
+	// lease's keys.
 	data *engine.Iterator
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator visit every key attached to the lease being revoked, including the keys that the
-	// bulk delete skips.
+	// visitSpared makes the iterator also visit keys that the lease index still lists, but that were deleted or
+	// detached from the lease before the bulk delete.
 	visitSpared bool
 	// spared is set if the bulk delete skips the current key, because the key is already deleted or no longer belongs
 	// to the lease.
@@ -42,9 +43,11 @@ type bulkKeys struct {
 // bulkKeys returns an iterator over the keys that d deletes and that have no tombstone yet. It clones the given engine
 // iterator, and so reads the same state of the database.
 //
-// REQUIRES: if a BulkDelete before d still lacks tombstones in that state, it is listed in pending.
-func (s *Store) bulkKeys(ctx context.Context, it *engine.Iterator, d *bulkDelete, pending bulkDeletes) (*bulkKeys, error) {
-	return s.bulkKeysIn(ctx, it, d, d.rest(), pending)
+// REQUIRES: unfinishedDeletes includes every BulkDelete before d that still lacks tombstones in that state.
+func (s *Store) bulkKeys(
+	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
+) (*bulkKeys, error) {
+	return s.bulkKeysIn(ctx, it, d, d.rest(), unfinishedDeletes)
 }
 
 // rest returns the span of the keys that still lack tombstones.
@@ -167,8 +170,8 @@ func (k *bulkKeys) close() error {
 // total size from what the raft log entry records. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: the keys of a bulk delete do not match the count or size in its raft log entry")
 
-// WriteTombstones writes up to n missing tombstones of BulkDeletes, and reports whether more remain. Any goroutine may
-// call it. While it writes, [Batch.Commit] has to wait.
+// WriteTombstones writes up to n tombstones for keys that a [BulkDelete] has deleted. It reports whether more
+// tombstones remain to be written. Any goroutine may call it. It blocks [Batch.Commit] while it writes.
 func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err error) {
 	if len(s.pending()) == 0 {
 		return false, nil
@@ -184,16 +187,16 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	var keys []bulkKey
 	exhausted := false
 	if d.Lease == 0 {
-		// Scan before locking s.commitMu. The scan may be slow, because any number of deleted keys may lie
-		// between two live keys.
+		// Scan for the keys before locking s.commitMu. The scan can be slow, because it might have to step over any
+		// number of already deleted keys.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: to delete a lease's keys, hold s.commitMu from this scan until the scan position (d.at) is updated.
-		// Batch.Commit reads that position when it detaches a key from the lease. If the scan has not reached the key
-		// yet, Batch.Commit must keep the row that attaches the key to the lease (see bulkDeletes.needs).
+		// NB: the scan of a lease's keys must hold s.commitMu until the scan position (d.at) is updated, because
+		// Batch.Commit reads that position. When Batch.Commit detaches a key from the lease, it keeps the key's row in
+		// the lease index if the scan has not reached the key yet (see bulkDeletes.needs).
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -250,11 +253,12 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next batch of d's keys. It skips any key that d does not delete (see
-// bulkKey.spared). laterDeletes holds the pending BulkDeletes after d. Set exhausted if this is d's last batch.
+// writeTombstones writes a tombstone for each of the given keys, except those with bulkKey.spared set. The keys are the
+// next batch of the BulkDelete d, and isLastBatch is true if no batch follows. laterDeletes holds the pending
+// BulkDeletes after d.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
-func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, exhausted bool) (err error) {
+func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, isLastBatch bool) (err error) {
 	b := s.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
 	next := *d
@@ -274,7 +278,7 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 		return err
 	}
 	row := s.group.bulkKey(nil, d.Rev)
-	if exhausted {
+	if isLastBatch {
 		err = b.Delete(row, nil)
 	} else {
 		err = b.Set(row, next.encode(), nil)
@@ -330,15 +334,15 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether the key at seek was put with the given lease at or after minRev. If so, the 'a' row
-// that attaches the key to the lease may still be needed.
-func attachedAgain(data *engine.Iterator, seek []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the key's versions, newest first, and stop after the first one that is fully applied.
+// attachedAgain reports whether a key was put with the given lease at or after minRev. If so, the key's row in the
+// lease index might still be needed. seekKey is the engine key at which the key's versions begin.
+func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
+	// Look for a version that has the lease. Search from the newest version back to the newest fully applied one.
 	//
-	// The newest version alone is not enough, because it may belong to a long raft entry that is only partly applied.
-	// The rest of that entry may contain a BulkDelete that the store does not know yet. That BulkDelete may need the
-	// row that attaches an older version to the lease (TestTombstonesAmidLongEntry).
-	for ok := data.SeekPrefixGE(seek); ok; ok = data.Next() {
+	// Checking only the newest version is not enough while a long raft entry is partly applied. The unapplied part of
+	// the entry can contain a BulkDelete, which might need the key's row in the lease index even if only an older
+	// version has the lease (TestTombstonesAmidLongEntry).
+	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {
 			return false, err

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change in span during the main revisions [from, to]. The events are in revision order, and
-// have no PrevKv. The range may end at any revision that is visible to readers.
+// Changes calls fn for every change in span during the main revisions [from, to]. Any revision that is visible to
+// readers is a valid upper bound. The events are in revision order, and have no PrevKv.
 //
 // If from is below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails, Changes stops
 // and returns that error.
@@ -52,7 +52,8 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 // HasApplied reports whether the store has applied the given encoded [Effects]. It compares them with the changes that
 // are stored at the same revisions. It returns ErrCompacted if a compaction might have removed some of those changes.
 //
-// REQUIRES: the effects create a revision, and change only keys. [Store.Scrub] is not deleting compacted versions.
+// REQUIRES: the effects create a revision, and change only keys.
+// REQUIRES: [Store.Scrub] deletes no compacted versions during the call.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	revisions, err := RevisionsOf(effects)
 	if err != nil {
@@ -264,9 +265,10 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	return data, nil
 }
 
-// recordAt returns the encoded version of key at exactly rev. seek is the engine key of that version's row.
-func recordAt(data *engine.Iterator, seek, key []byte, rev Revision) ([]byte, error) {
-	if !data.SeekPrefixGE(seek) || string(data.Key()) != string(seek) {
+// recordAt returns the encoded version of key at exactly rev. rowKey is the engine key under which that version is
+// stored.
+func recordAt(data *engine.Iterator, rowKey, key []byte, rev Revision) ([]byte, error) {
+	if !data.SeekPrefixGE(rowKey) || string(data.Key()) != string(rowKey) {
 		if err := data.Error(); err != nil {
 			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}

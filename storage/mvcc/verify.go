@@ -25,7 +25,7 @@ type Rows struct {
 	Leases int64
 	// Records is the number of rows of cluster data, such as users and alarms (see records.go).
 	Records int64
-	// Bytes is the expected value of Store.Bytes.
+	// Bytes is the total size of the stored versions. Verify reports damage if Store.Bytes returns a different size.
 	Bytes int64
 }
 
@@ -91,8 +91,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Look for rows of the revision index ('r') that refer to no stored version. Skip the search if the counts
-			// match, because every row then belongs to a version that was checked above.
+			// Every row of the revision index must refer to a stored version. If the index has only as many rows as the
+			// versions above accounted for (v.revsFound), no row needs checking.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -228,9 +228,9 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// The two versions do not match, but a migration might be the cause rather than damage. A migration can
-			// skip versions of a key if it also compacts the store in the same multi-group change. Only the core group
-			// records that compaction. Core is behind this group, so it is too early to tell.
+			// The mismatch between the two versions might not be damage. A migration can skip versions of a key, in a
+			// multi-group change that also compacts the store. Only the core group records that compaction, and core
+			// might not have applied it yet.
 			v.isUndecided = true
 			return
 		}
@@ -426,10 +426,10 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version that was most recently passed to fn. A pending BulkDelete may have deleted the key after this
-	// version, and not yet written the tombstone. The closure below then passes a synthetic tombstone to fn. That
-	// tombstone has no sub-revision.
+	// last is the version that was most recently passed to fn.
 	var last *Head
+	// This closure passes a synthetic tombstone to fn if a pending BulkDelete deleted the last version by revision
+	// upTo. The real tombstone is not written yet, so the synthetic one has no sub-revision.
 	deleted := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -61,8 +61,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers finds the objects that would replace the given PersistentVolumeClaim with an empty one if it were missing.
-// It returns their steps in the undo plan. Such an object is a StatefulSet, or a direct or indirect owner of the claim.
+// makers returns the plan's steps for the objects that create the given PersistentVolumeClaim: a StatefulSet, or the
+// claim's direct and indirect owners. If the claim is missing, these objects create a new, empty one.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -88,9 +88,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An on-demand PersistentVolumeClaim is restored only if another step needs it. The claim is needed if the plan
-		// also restores its namespace, or a workload that uses it. Clear s.onDemand for a needed claim, and skip an
-		// unneeded one.
+		// s.onDemand means that the plan restores this PersistentVolumeClaim only if the claim is needed. Clear the
+		// flag if the plan also restores the claim's namespace, or a workload that uses the claim. If the flag stays
+		// set, skip the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -118,11 +118,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims protects the PersistentVolumeClaims of the workloads that the plan updates. The plan can lack
-// steps for these claims, because the user may have selected a workload without its claims.
-//
-// It calls guardDeletingClaim for each claim that is being deleted. It skips claims that already have an urgent step
-// ([Step.Urgent]).
+// guardUnselectedClaims protects the PersistentVolumeClaims of the workloads that the plan updates, even if the user
+// did not select these claims. It calls guardDeletingClaim for each claim that is being deleted, unless the plan
+// already warns that the claim's data is at risk ([Step.Urgent]).
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -188,7 +186,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // disk, guardDeletingClaim warns the user, and refuses updates to the workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	// Stop if the claim has no volume, or if the volume's name is unsafe to print in a shell command.
+	// Stop if the volume's name is invalid. An empty name means that the claim has no volume. Any other invalid name is
+	// unsafe to print in the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
@@ -211,9 +210,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume, because
 // Kubernetes cannot rebind a claim.
 //
-// The step restores the claim's old requested size only if that size exceeds the volume's capacity, because a volume
-// cannot shrink. Otherwise the claim keeps its current requested size, and isGrowing reports whether the volume has
-// yet to grow to that size.
+// A volume cannot shrink, so the step restores the claim's old storage request only if it exceeds the volume's
+// capacity. isGrowing is true if the claim keeps its current request, and the volume is still smaller than that
+// request.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.isBound = was == "" || was == is; !s.isBound {
@@ -224,7 +223,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Use the wanted size. Kubernetes allows even a reduced size, as long as it exceeds the volume's capacity.
+	// Restore the old storage request. Kubernetes allows a request to be lowered, as long as it still exceeds the
+	// volume's capacity.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

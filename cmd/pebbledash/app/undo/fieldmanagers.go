@@ -76,7 +76,8 @@ func (o owner) hasToolAnnotation() bool {
 	})
 }
 
-// at narrows the field managers of a field to those that own the given child: a direct subfield or a list item.
+// The at method returns the field managers that own the given subfield or list item, or a part of it. It descends one
+// level only.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.subfields == nil {
@@ -121,12 +122,12 @@ func (all owners) names(wantTools bool) string {
 }
 
 // isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. It
-// judges by the field managers. An object is declared if any of these holds:
+// returns true in any of these cases:
 //
-//   - A manager owns one of the toolAnnotations.
+//   - A field manager owns one of the toolAnnotations.
 //   - A person manages a field outside metadata and status.
-//   - Only metadata and status have managers, and one of these managers is a person.
-//   - The object has no managers.
+//   - A person manages a field in metadata or status, and no field outside those two has a manager.
+//   - The object has no field managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Leave out the field managers of metadata and status. Otherwise a controller's object would count as written by a
 	// person as soon as someone added a label to it.
@@ -139,11 +140,12 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's own entry (fieldManager) from entries, and reassigns each of its fields:
+// transferFields removes the undo's field manager from entries, an object's managedFields. Each field that the undo
+// owned gets new owners:
 //
-//   - to the first entry in the preferred list that contains the field;
-//   - otherwise to every entry in the fallback list that contains the field;
-//   - otherwise to no manager. This happens to defaulted fields, for example.
+//   - If the preferred list has owners of the field, the first of them gets the field.
+//   - Otherwise all of the field's owners in the fallback list get it.
+//   - If neither list has an owner, the field stays unowned. This happens to defaulted fields, for example.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {
