@@ -17,16 +17,16 @@
 //	compare.go     puts, transactions and gets, on all servers at once
 //	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
-//	proxies.go     puts through proxies, beside clients that do not read
+//	proxies.go     puts through proxies, while other calls leave their responses unread
 //	console.go     the pages of the console on a large cluster
 //	store.go       fills a store for the snapshot and backup benchmarks
 //	snapshot.go    a snapshot of the filled store
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
-//	lists.go       lists, whole, in pages, and as streams
+//	lists.go       unpaged, paged and streamed lists
 //	leases.go      leases granted and kept alive
 //	large.go       a large store: load, memory, disk, restart
 //	bulk.go        many keys deleted at once, and the pauses of other clients
-//	compaction.go  writers beside a compaction, and bytes written in the long run
+//	compaction.go  write latency during a compaction, and write amplification
 //	failover.go    the next write after the leader's death
 //	mix.go         the requests of kube-apiserver, for a given number of nodes
 //	growth.go      how cost grows with keys, watchers, groups and sizes

@@ -25,7 +25,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// The use field measures the process's CPU, memory and disk usage. It is set anew each time the process starts.
+	// use is the meter for the process's CPU, memory and disk usage. Each start of the process replaces it.
 	use *process.Server
 }
 

@@ -1,5 +1,5 @@
-// Package backuppb is the service pebbledash.backup.v1.Backup, which only Pebbledash has.
-// gateway/protogen makes all other files from backup.proto.
+// Package backuppb defines the gRPC service pebbledash.backup.v1.Backup, which etcd does not have. gateway/protogen
+// generates the package's code from backup.proto.
 package backuppb
 
 //go:generate go run -C ../protogen .

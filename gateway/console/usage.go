@@ -16,13 +16,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the period covered by the plots that show how many bytes of each resource were replaced or deleted.
+// replacedSpan is the period that each resource's plot covers. The plot shows how many bytes were replaced or deleted.
 const replacedSpan = 24 * time.Hour
 
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is the resource's value in the table's sort column, as a percentage of the total for all resources.
+	// Percent is this row's share of the total in the column by which the table is sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path that shows how many bytes of the resource were replaced or deleted over time. It is empty if
@@ -35,7 +35,7 @@ type resourceRow struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of is the name of the resource on a page that shows a single resource. It is "" on the page for all resources.
+	// Of names the resource if the page shows only one. It is "" if the page shows all resources.
 	Of        string
 	Columns   []column
 	CountedAt int64
@@ -202,12 +202,12 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	return title, p, nil
 }
 
-// plot returns an SVG path for a line chart of the numbers, and the largest number. The points are one unit apart
-// horizontally, and the chart is 32 units high.
-func plot(all []int64) (path string, most int64) {
-	most = slices.Max(all)
+// plot draws the given values as a line chart. It returns the chart's SVG path and the largest value. The points are
+// one unit apart horizontally, and the chart is 32 units high.
+func plot(values []int64) (path string, most int64) {
+	most = slices.Max(values)
 	var b strings.Builder
-	for i, n := range all {
+	for i, n := range values {
 		fmt.Fprintf(&b, "%s%d %d", map[bool]string{true: "M", false: "L"}[i == 0], i, 30-28*n/max(most, 1))
 	}
 	return b.String(), most
@@ -217,7 +217,7 @@ func plot(all []int64) (path string, most int64) {
 func (c *console) keysOf(name string) string {
 	path, err := objects.PathOfStored(name)
 	if err != nil || name == route.OtherName {
-		return "" // An empty prefix selects all keys.
+		return "" // The resource has no known prefix, so select all keys.
 	}
 	return c.Prefix.Join(path) + "/"
 }

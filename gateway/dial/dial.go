@@ -32,8 +32,8 @@ type Config struct {
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer.
 	DialTimeout time.Duration
-	// AllowNoQuorum lets the function [First] connect to a member without a quorum, if no other member can serve. It
-	// has no effect if User is set, because a login needs a quorum.
+	// AllowNoQuorum lets [First] fall back to a member that has no quorum, if no other member can serve. It has no
+	// effect if User is set, because a login needs a quorum.
 	AllowNoQuorum bool
 }
 
@@ -92,12 +92,13 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first is a helper of [First] that tries the endpoints in order, each once. It connects to an endpoint, and calls
-// greet (logIn or ping) and then onConnect. If both succeed, it returns that connection. It also returns the endpoints
-// that refused a call because they are learners.
+// first tries each endpoint once, in order. For each, it connects, calls greetFn (logIn or ping), and then calls
+// onConnect. It returns the first connection on which both calls succeed. It also returns the endpoints that refused a
+// call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
-	greet func(context.Context, Config, *grpc.ClientConn) (context.Context, error), onConnect func(context.Context, *grpc.ClientConn) error,
+	greetFn func(context.Context, Config, *grpc.ClientConn) (context.Context, error),
+	onConnect func(context.Context, *grpc.ClientConn) error,
 ) (_ *grpc.ClientConn, learners []string, _ error) {
 	var errs []error
 	for _, endpoint := range cfg.Endpoints {
@@ -105,7 +106,7 @@ func first(
 		if err != nil {
 			return nil, learners, err
 		}
-		as, err := greet(ctx, cfg, conn)
+		as, err := greetFn(ctx, cfg, conn)
 		if err == nil {
 			err = onConnect(as, conn)
 		}
@@ -164,7 +165,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 		if cannotServe(err) {
 			return nil, err
 		}
-		return ctx, nil // The server is up, even if AuthStatus returned some other error.
+		return ctx, nil // AuthStatus is only a probe. Even if it failed, the server is up.
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {

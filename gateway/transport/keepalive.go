@@ -67,13 +67,14 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping that a grpc-go client sends to size its flow-control windows. The client sends
-// such a probe whenever it receives data, unless its last probe is still unanswered. It widens its windows if it
-// receives 42 KiB of data between the probe and the ack.
+// windowProbe is the payload of a probe: the ping that a grpc-go client sends to size its flow-control windows. The
+// client sends a probe whenever it receives data, unless its last probe is still unanswered. It widens its windows if
+// it receives 42 KiB of data between the probe and the ack.
 //
-// The server delays the ack until it has sent probeBytes of data, counted from its previous ack of a probe. It acks at
-// the next [conn.tick] at the latest. Without this delay, every small response would trigger a new probe, which would
-// double the wake-ups on both sides.
+// If the server acked at once, every small response would trigger a new probe, and double the wake-ups on both sides.
+// So the server delays the ack until one of these happens:
+//   - It has sent probeBytes of data since it acked the previous probe.
+//   - The periodic [conn.tick] runs.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	probeBytes  = 32 << 10
@@ -113,8 +114,11 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has stopped reading. There are two signs of this. Either a write is blocked,
-	// or the socket's send queue does not drain while the server has more to send or is closing the connection.
+	// Close the connection if the client has stopped reading. The server assumes so if its output makes no progress for
+	// WriteTimeout in one of these states:
+	//   - A write is in progress.
+	//   - The socket's send queue is not empty, and the server has more to send.
+	//   - The socket's send queue is not empty, and the server is closing the connection.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

@@ -40,8 +40,8 @@ type Watcher struct {
 	next int64
 	// lastDelivered is the revision of the last delivery. Only Watcher.check uses it.
 	lastDelivered int64
-	// span is the watched key or range, with its log of recent events (see [span]). It is nil while the watcher is
-	// behind and has to catch up.
+	// span points to the watched key range and its log of recent events. It is nil while the watcher is catching up on
+	// past events.
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
@@ -51,17 +51,17 @@ type Watcher struct {
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
 	awaitedBulk *bulk
-	// large is normally 0. If the events of the watcher's next revision do not fit in memory, it holds that revision.
+	// large holds the watcher's next revision if that revision has too many events to fit in memory. Otherwise it is 0.
 	large int64
 
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
-	// guards this field and the next two.
+	// guards the fields cursor, round and place.
 	cursor int64
-	// round is the value of span.round when the watcher last became idle. If the two values differ, the watcher is no
-	// longer in span.idle.
+	// round is the generation number (span.round) that the list span.idle had when the watcher was added to it.
+	// Emptying the list increments span.round. So if the two numbers differ, the watcher is no longer in the list.
 	round uint64
-	// place is the watcher's index in span.idle. It is valid only until that slice is emptied, that is, while
-	// Watcher.round equals span.round.
+	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
+	// span.round.
 	place int
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
@@ -129,19 +129,19 @@ type Stream struct {
 	// work[workAt:] holds the watchers that Next has yet to serve in its current cycle over the watchers.
 	work   []*Watcher
 	workAt int
-	// nextWork holds the watchers that Next serves once s.work is exhausted. A watcher that is not idle (see
-	// Watcher.idle) appears exactly once: in s.work, s.nextWork or s.inbox.
+	// nextWork holds the watchers for the next cycle of [Stream.Next].
+	// Invariant: a watcher with Watcher.idle unset is in exactly one of s.work, s.nextWork and s.inbox, and only once.
 	nextWork []*Watcher
 
 	// maxShown is the highest revision that the stream has reported to its client in any response.
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the lowest revision that can answer the oldest pending progress request. It is 0 if no request is
-	// pending.
+	// minProgress is the minimum revision that the stream must report in answer to the oldest pending progress request.
+	// It is 0 if no request is pending.
 	minProgress int64
-	// lastRequested is the lowest revision that can answer the client's newest progress request. If older requests are
-	// still pending, it may be above minProgress.
+	// lastRequested is the minimum revision that the stream must report in answer to the newest progress request.
+	// Stream.minProgress holds the minimum for the oldest pending request, and may be lower.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -184,7 +184,7 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether [Stream.Next] will serve a live watcher next in its current cycle. It returns false if the
+// InCycle reports whether the current cycle of [Stream.Next] continues with a live watcher. It returns false if the
 // cycle is over, or if the next watcher is still catching up on past events.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
@@ -415,9 +415,9 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone these watchers to the next cycle (see [Stream]):
-		//   - watchers that have reached s.barrier, where they pause until the stream can report progress
-		//   - watchers that wait for the events of a bulk delete
+		// Postpone two kinds of watchers to the next cycle:
+		//   - Watchers that have reached the revision s.barrier. They pause there until the stream can report progress.
+		//   - Watchers that wait for the events of a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -436,8 +436,8 @@ func (s *Stream) beginCycle() bool {
 // event appended.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	// Load Hub.fanned before reading sp.log, so that the log already has the span's events up to that revision. See
-	// invariant 4 in doc.go.
+	// Hub.fanned is the revision up to which the hub has distributed events. Load it before reading sp.log, so that the
+	// log is complete up to the loaded revision. See invariant 4 in doc.go.
 	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {

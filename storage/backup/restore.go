@@ -140,8 +140,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Two restores can reach the same state from different segments, and must then return the same string. So the
-	// string names no segments, and identifies the leases and users by their checksums.
+	// Identify the leases and users by their checksums, and name no segments. Two restores can reach the same state
+	// from different segments, and Source must return the same string for both.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -159,8 +159,8 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 	return err
 }
 
-// advance applies the changes of incremental backups (increments), and then those that "backup follow" has stored
-// (p.Segments).
+// advance applies the given incremental backups. It then applies p.Segments, which hold the changes that
+// "backup follow" has stored.
 func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
 	r := rs.Repository
 	leases, err := storedLeases(rs.DB)
@@ -171,8 +171,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Drop the leases saved from earlier change sets (see leaseSet.fallback). They are no longer needed, because
-		// incremental backups are applied in full and in order.
+		// Clear the fallback leases, which stand in for leases that are missing from rs.leases.live. Incremental
+		// backups are applied in full and in order, so they need no fallback from earlier change sets.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

@@ -26,8 +26,9 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// Only a leader marks the requests as logged. It has one log append in progress at a time, so all requests proposed
-	// so far are now durable. A follower has merely forwarded its requests to the leader.
+	// A leader has only one log append in progress at a time, and that append has just finished. So all requests that
+	// the leader has proposed are now durable. A follower marks nothing, because it has only forwarded its requests to
+	// the leader.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

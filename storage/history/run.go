@@ -24,12 +24,11 @@ type runWriter struct {
 	history *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// These three fields describe the most recently added key:
-	//   - class is the key's [class].
-	//   - piece is the index of the key's range in classes.pieces.
-	//   - resource is the key's Kubernetes resource.
+	// class is the index of the last added key's [class].
+	// piece caches the index of the key range that contains the last added key (see classes.classOf).
 	class, piece int
-	resource     []byte
+	// resource is the Kubernetes resource of the last added key.
+	resource []byte
 	// resourceUsage points to the usage counters of runWriter.resource.
 	resourceUsage *Usage
 	// unchecked counts the bytes written since the last check of the disk space.
@@ -148,12 +147,12 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots adds to the list of slots (ten-minute periods) that may hold versions. Call it before ingesting
-// versions into these slots.
-func (st *Store) addSlots(more []slot) {
+// addSlots adds newSlots to st.present, the list of slots (ten-minute periods) that may hold versions. Call it before
+// ingesting versions into newSlots.
+func (st *Store) addSlots(newSlots []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	all := append(slices.Clone(st.present), more...)
+	all := append(slices.Clone(st.present), newSlots...)
 	slices.Sort(all)
 	st.present = slices.Compact(all)
 }

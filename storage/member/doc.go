@@ -6,8 +6,8 @@
 // requests and assigns revisions; it leads the raft group named core. A revision is closed on a member once
 // the member has applied every change up to it, in all groups.
 //
-// The raft logs are synced with every write. The state is not synced; a start brings it up to date from
-// the logs.
+// The raft logs are synced with every write. The state is not synced. At startup, the member replays the
+// logs to bring the state up to date.
 //
 // # Parts
 //
@@ -73,8 +73,8 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. The state is
-//     flushed when a periodic check finds that a log could then drop Config.SnapshotCount entries.
+//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. A periodic
+//     check flushes the state if the flush would let a log drop at least Config.SnapshotCount entries.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.
@@ -85,9 +85,9 @@
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
 //     every group has the same replicas as core. A member makes a removal durable in its own state before it
 //     refuses connections from the removed member.
-//  7. The databases are closed when their last user has finished. Users other than workers call env.hold to
-//     keep the databases open. Close does not wait for calls that hang on a failed disk. Such calls keep the
-//     directory locked until the process ends (closing.go).
+//  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
+//     keep them open, unless env.run started it. Close does not wait for calls that hang on a failed disk.
+//     Such calls keep the directory locked until the process ends (closing.go).
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

@@ -19,27 +19,9 @@ const ingestPrefix = "ingest-"
 // maxTableBytes is the approximate maximum size of a table that an Ingest writes.
 const maxTableBytes = 64 << 20
 
-// Ingest receives a raft snapshot. It writes the chunks of an [Export] to new sstables, and replaces a group's state
-// with them. It holds at most the blocks of one sstable in memory. It is not safe for concurrent use, and only the
-// applying goroutine may call Commit.
-//
-// # The order of Commit
-//
-//  1. Commit blocks [Store.Scrub]. Otherwise a step of Scrub could act on rows that no longer exist, and overwrite
-//     the scrubbed revision of the new rows with a lower one.
-//  2. Commit prepares readers for the new rows. The store starts to refuse reads below [Ingest.Scrubbed], because
-//     the new rows may lack older versions. That is allowed, because a committed compaction already covers those
-//     revisions. The new rows may also lack the tombstones of pending BulkDeletes. Commit adds these BulkDeletes to
-//     the store's list, so that readers skip the deleted keys (Store.view).
-//  3. The new rows replace the old ones, atomically and durably.
-//  4. Commit writes back the member's closed revision ([Store.Closed]), which step 3 has erased. That revision is
-//     still valid, because the new state has all changes of the old state. As with any batch, a crash may lose this
-//     write and all later batches.
-//  5. The store reloads its in-memory state, and publishes its revision last.
-//
-// After a crash, the stored closed revision is never ahead of the state. The closed revision is written only after all
-// changes up to that revision. Changes from an ingest are durable at once. Changes from a batch survive a crash if any
-// later write survives, because memtables are flushed in order.
+// Ingest receives a raft snapshot. It writes the chunks of an [Export] to new sstables, and [Ingest.Commit] replaces a
+// group's state with these sstables. An Ingest holds at most the blocks of one sstable in memory. It is not safe for
+// concurrent use, and only the applying goroutine may call Commit.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -57,12 +39,14 @@ type Ingest struct {
 	// keys holds the Pebble keys of the group's metadata rows, to recognize these rows in the received snapshot.
 	keys struct{ applied, closed, confState, restored, scrubbed []byte }
 
-	// The next four fields are decoded from the snapshot's rows. They hold the sender's applied log position, its raft
-	// configuration, the revision up to which it has deleted compacted versions, and its pending bulk deletes.
-	applied  Applied
-	conf     []byte
+	// applied is the applied log position in the received snapshot.
+	applied Applied
+	// conf is the raft configuration in the received snapshot.
+	conf []byte
+	// scrubbed is the revision up to which the snapshot's sender has deleted compacted versions.
 	scrubbed int64
-	bulk     bulkDeletes
+	// bulk holds the pending bulk deletes in the received snapshot.
+	bulk bulkDeletes
 
 	wroteRestored bool // the row with the snapshot's index and term is written
 	complete      bool // the last chunk has arrived
@@ -185,8 +169,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note saves the values that the ingest needs later from a snapshot's row: a pending BulkDelete, the applied log
-// position, raft's configuration, or the revision for [Ingest.Scrubbed].
+// note inspects a row of the snapshot, and saves its value if the ingest needs it later. The saved values are the
+// pending bulk deletes, the applied log position, raft's configuration, and the revision for [Ingest.Scrubbed].
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -305,19 +289,34 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
+	// Block [Store.Scrub]. Otherwise a step of Scrub could act on rows that no longer exist. It could also overwrite
+	// the scrubbed revision of the new rows with a lower one.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
+	// The new rows may lack versions below in.scrubbed, so refuse reads below that revision before installing the rows.
+	// A committed compaction already covers the refused revisions.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
+	// The new rows may also lack the tombstones of pending bulk deletes. Register these deletes first, so that readers
+	// skip the deleted keys (see Store.view).
 	s.addIngestedBulk(in.bulk)
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
+	// Replace the old rows with the new ones, atomically and durably.
 	if err := engine.Replace(ctx, in.db, lower, upper, in.paths); err != nil {
 		return fmt.Errorf("mvcc: cannot apply the snapshot: %w", err)
 	}
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
+	// Write back the member's closed revision ([Store.Closed]), which Replace has erased. That revision is still valid,
+	// because the new state has all changes of the old state.
+	//
+	// The write is not synced, so a crash may lose it together with all later batches. Even so, the stored closed
+	// revision is never ahead of the state after a crash:
+	//   - A closed revision is written only after all changes up to that revision.
+	//   - Changes from an ingest are durable at once.
+	//   - Changes from a batch survive if any later write survives, because memtables are flushed in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: applied the snapshot, but cannot save this member's last fully applied revision: %w", err)
@@ -326,7 +325,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	return s.reload()
 }
 
-// Drop removes the temporary files of the ingest. Committed rows are not affected. It may be called more than
+// Drop removes the temporary files of the ingest, and does not affect committed rows. Drop may be called more than
 // once, and after Commit.
 func (in *Ingest) Drop() {
 	if in.table != nil {

@@ -42,8 +42,8 @@ type Applied struct {
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the sequencer epoch of the group's last fence. A fence is the log entry that begins an epoch. Number
-	// identifies the last entry applied in that epoch (docs/protocol.md, 2).
+	// Epoch is the sequencer epoch that the group is in. The group's last fence entry began that epoch.
+	// Number is the number of the last entry applied within that epoch. See section 2 of docs/protocol.md.
 	Epoch, Number uint64
 	// Completed is the ID of the last decision that this group has carried out. A decision is an entry in the core
 	// group's log that commits a multi-group change (see [Store.Decision]).

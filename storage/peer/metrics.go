@@ -11,7 +11,7 @@ import (
 // formatID formats an ID as etcd does in labels and logs.
 func formatID(id uint64) string { return strconv.FormatUint(id, 16) }
 
-// metrics holds the peer metrics that etcd also exports, with the same names, and some additional metrics.
+// metrics holds the metrics of peer connections. A metric that etcd also exports has the same name as in etcd.
 type metrics struct {
 	local string
 
@@ -107,7 +107,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 // queueCollector collects the lengths of the queues at scrape time.
 type queueCollector struct {
 	t *Transport
-	// mu serializes Collect. The locks of the call tables may be taken while it is held.
+	// mu serializes Collect. callTable.mu may be locked while it is held.
 	mu                    sync.Mutex
 	bytes, records, calls *prometheus.GaugeVec
 }

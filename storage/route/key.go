@@ -23,9 +23,9 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join returns the key at a path below the prefix.
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns the path of a key's resource, such as "pods", in the same form as PathOf. It returns nil for a key
-// outside the prefix. isObject is false if the key ends with the resource's path, as /registry/pods does. ResourceOf
-// does not allocate.
+// ResourceOf returns the path of a key's resource, such as "pods". The path has the same form as a result of [PathOf],
+// and is nil if the key is outside the prefix. isObject is false if nothing follows the path in the key, as in
+// /registry/pods. ResourceOf does not allocate.
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {

@@ -14,9 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history may have a version of a key in t's range. The answer is true if a version is
-// found, and also if the user lacks the permission to check. If the answer is false, hint may hold a note to append to
-// an error message.
+// mayExist reports whether the history has a version of any key in t. It also returns true if the user lacks the
+// permission to check. If it returns false, hint is a note for the caller's error message, or "".
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -65,8 +64,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects writes a note for each named object that is missing from the history. If every [target] names a missing
-// object, it returns an error instead.
+// checkObjects looks up each [target] that names a single object. It writes a note for each object that the history
+// lacks. If all targets are such missing objects, it returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
@@ -89,14 +88,14 @@ func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns the given error if the history has no version of any key in the target. It may append a note
-// that tells where the history begins. If the user lacks the permission to check, checkExists returns nil.
-func (hr *historyReader) checkExists(t target, missing error) error {
+// checkExists returns notFoundErr if the history has no version of any key in t. It may extend that error with a note
+// on where the history begins. If the user lacks the permission to check, checkExists returns nil.
+func (hr *historyReader) checkExists(t target, notFoundErr error) error {
 	ok, hint, err := hr.mayExist(t)
 	if ok || err != nil {
 		return err
 	}
-	return fmt.Errorf("%w%s", missing, hint)
+	return fmt.Errorf("%w%s", notFoundErr, hint)
 }
 
 // memberError wraps an error from the History service. Its message omits gRPC's "rpc error" prefix.

@@ -80,7 +80,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 	return failed
 }
 
-// verifyHistory writes a line about the history, and returns the number of faults in it.
+// verifyHistory verifies the history in dir, and prints the result. It returns the number of faults found.
 func verifyHistory(ctx context.Context, dir *inspect.Dir, line func(string, ...any)) (damaged int, err error) {
 	v, there, err := dir.VerifyHistory(ctx, func(damage string) {
 		if damaged++; damaged <= maxDamage {

@@ -1,7 +1,7 @@
 // Package crash kills a real server with SIGKILL under load, restarts it on the same data, and compares
 // its contents with the responses that clients received. It has only tests.
 //
-//	main_test.go      the program, the number of kills, and the seed
+//	main_test.go      the binary under test, the number of kills, and the seed
 //	session_test.go   the rounds: load, kill, start, verify
 //	cluster_test.go   a cluster that grows and shrinks between kills of all its members
 //	task_test.go      compactions, snapshots, backups and stops that a kill interrupts
@@ -12,10 +12,10 @@
 //	watcher_test.go   watches that continue across all kills
 //	history_test.go   every revision's events, as watchers received them
 //	model_test.go     the states of all keys, derived from these events
-//	checker_test.go   compares ledger, history and model
+//	checker_test.go   compares the responses, the events and the model
 //	verify_test.go    compares the restarted server with the model
 //	killhistory_test.go
-//	                  kills a member while it changes its history (storage/history)
+//	                  kills a member while it changes its database of old versions (storage/history)
 //	judge_test.go     faulty histories that the checker must reject
 //	report_test.go    the summary at the end of a run
 //
@@ -23,9 +23,9 @@
 //
 //	make kill                                                       kills a server 50 times, a cluster 16 times
 //	PEBBLEDASH_KILLS=500 go test ./gateway/conformance/crash -count=1 -v -timeout 1h
-//	PEBBLEDASH_SEED=7 ...                                           the same load again
-//	PEBBLEDASH_CONFORMANCE_TARGET=etcd ...                          the real etcd, which must pass
-//	PEBBLEDASH_BINARY=/path/of/a/pebbledash ...                     another build
+//	PEBBLEDASH_SEED=7 ...                                           repeats the load of seed 7
+//	PEBBLEDASH_CONFORMANCE_TARGET=etcd ...                          tests the real etcd, which must pass
+//	PEBBLEDASH_BINARY=/path/of/a/pebbledash ...                     tests another build
 //	... -artifacts -outputdir /tmp                                  keeps the data directory and the log
 //
 // Every value that is written is unique and names its request, so each revision can be traced to the one
@@ -41,9 +41,8 @@
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It
 //     gets no event at or below the revision of an earlier progress notification.
-//  6. History that is not compacted reads the same as it was before the kill:
-//     in ranges at old revisions, in a watch from the compacted revision, and in
-//     HashKV. Compactions are not undone.
+//  6. A kill does not change revisions that are not compacted. The tests check this with ranges at old
+//     revisions, a watch from the compacted revision, and HashKV. Compactions are not undone.
 //  7. A granted lease exists until it is revoked or its TTL has passed.
 //     All its keys are then deleted in one revision.
 //  8. After the server has logged "ready", it returns no errors until the kill.

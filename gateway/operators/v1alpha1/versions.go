@@ -61,7 +61,7 @@ type ObjectVersion struct {
 	Authors []Author `json:"authors,omitempty"`
 	// Change summarises the difference from the previous version.
 	Change string `json:"change"`
-	// Object is the object as it was. It is missing for a deletion.
+	// Object is the content of the object at this revision. It is missing for a deletion.
 	// +optional
 	Object *runtime.RawExtension `json:"object,omitempty"`
 	// Raw is the value in the store. It is set only if Object cannot show the whole value, for example because
@@ -70,8 +70,8 @@ type ObjectVersion struct {
 	Raw []byte `json:"raw,omitempty"`
 }
 
-// Author describes a kube-apiserver user who may have written a version, and the user's matching request. If
-// several of the user's requests match the version, the fields in which these requests differ are omitted.
+// Author describes a kube-apiserver user who may have written a version. It also describes the user's request that
+// matches the version. If several such requests exist, only the fields on which they agree are set.
 type Author struct {
 	// User is the name of the user.
 	User string `json:"user"`
@@ -86,8 +86,8 @@ type Author struct {
 	UserAgent string `json:"userAgent,omitempty"`
 	// AuditID identifies the request in kube-apiserver's audit log.
 	AuditID string `json:"auditID,omitempty"`
-	// Exact is true if kube-apiserver's response to the request names this version, or this deleted object. Otherwise
-	// the request was matched to the version only by its object, verb, field manager and time.
+	// Exact is true if kube-apiserver's response to the request identifies the written version or the deleted object.
+	// If Exact is false, the request matches the version only by object, verb, field manager and time.
 	Exact bool `json:"exact,omitempty"`
 }
 
@@ -116,8 +116,8 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the resources whose history is turned off, so their compacted versions may be missing. This field
-	// never includes events or leases. "*" stands for all resources that use the default history limits.
+	// NotKept names the resources for which the history is turned off. Their compacted versions may be missing. The
+	// name "*" stands for all resources that have no history limits of their own. Events and leases are never listed.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`

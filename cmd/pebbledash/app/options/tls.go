@@ -173,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates. For "crl-file", it returns "client-crl-file" on
-// the client side and "crl-file" on the peer side. The caller adds o.prefix, which is "peer-" on the peer side.
+// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For clients, it prepends
+// "client-" to name, as in "client-crl-file". For peers, it returns name unchanged, because o.prefix is "peer-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
