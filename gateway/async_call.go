@@ -56,8 +56,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and asks admission control to let it run. It does not block. If prepare
-// returns false, it has had no effect.
+// prepare decodes and checks the request, and asks the admission limiter for a seat. It does not block. If it returns
+// false, the caller must serve the call with Server.unary instead; nothing needs to be undone.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
 	s := c.server
@@ -112,8 +112,8 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
-		// The call has just been admitted or refused, so it is no longer in the queue. Server.startAdmitted will handle
-		// it. An admitted write runs normally: its time in the queue does not count against RequestTimeout.
+		// The call has just left the queue, because it was admitted or refused. Server.startAdmitted will start or
+		// refuse the call. An admitted write still gets its full RequestTimeout, however long it was queued.
 		return
 	}
 	if timedOut {
@@ -180,12 +180,12 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call and adds its response to answers. It also frees the call's seat in the [admission.Limiter]. If
-// the seat passes to a waiting call, that call is added to handoff.
-func (c *asyncCall) answer(answers *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
+// answer ends the call and adds its response to outbox. It also frees the call's seat in the [admission.Limiter]. If a
+// waiting call gets the seat, that call is added to handoff.
+func (c *asyncCall) answer(outbox *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)
-	answers.Add(c.call, resp, err)
+	outbox.Add(c.call, resp, err)
 }
 
 // deadlineIn returns the current time plus d. It reads the real clock, because contexts use the real clock.

@@ -20,8 +20,8 @@ type listPart struct {
 	maxBytes int
 	buffer   *[]byte // from the pool
 	b        []byte  // the used part of *buffer
-	// keys counts the keys in the part. bytes is the total size of these keys and their values.
-	keys, bytes int64
+	keys     int64   // the number of keys in the part
+	bytes    int64   // the total size of the part's keys and values
 }
 
 // add appends kv. It returns false if the part is full; the caller must then call take and try again.

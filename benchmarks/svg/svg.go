@@ -92,16 +92,16 @@ type Scale struct {
 // An Auto scale is logarithmic if its maximum is more than autoLogRatio times its minimum.
 const autoLogRatio = 12
 
-// NewScale returns a scale that maps values to positions between from and to. A logarithmic scale shows only positive
-// values.
-func NewScale(values []float64, from, to float64, kind Kind) Scale {
+// NewScale returns a scale that maps values to positions between startPos and endPos. A logarithmic scale shows only
+// positive values.
+func NewScale(values []float64, startPos, endPos float64, kind Kind) Scale {
 	low, high := math.Inf(1), math.Inf(-1)
 	for _, v := range values {
 		if v > 0 && !math.IsInf(v, 0) {
 			low, high = min(low, v), max(high, v)
 		}
 	}
-	s := Scale{from: from, to: to}
+	s := Scale{from: startPos, to: endPos}
 	switch {
 	case math.IsInf(low, 1): // Nothing is positive.
 		s.high = 1

@@ -123,8 +123,9 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// The client has sent RST_STREAM for a stream that it never opened. Ignore the frame if its stream ID is higher
-		// than in all earlier such frames. Otherwise count it toward maxIdleFrames.
+		// The client has reset a stream that it never opened. gRPC's C core does so if a call is canceled before it is
+		// sent. Ignore these frames as long as their stream IDs increase. A frame with a repeated or lower ID counts
+		// toward maxIdleFrames.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -134,7 +135,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	// The client may send one RST_STREAM per opened stream without it counting toward maxIdleFrames.
+	// Each stream that the client opens earns it one free RST_STREAM frame. Further resets count toward maxIdleFrames.
 	if c.freeResets > 0 {
 		c.freeResets--
 		return nil
@@ -145,7 +146,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 // drop ends a call that either side has reset.
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
-		s.over = true // The call is not registered yet, so no other goroutine can see it.
+		// Setting s.over needs no lock. The call is not in c.calls yet, so no other goroutine can see it.
+		s.over = true
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.releaseLocked(s)

@@ -49,9 +49,11 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if a compaction has removed a PrevKv that w needs for the events in
-// s.events. The caller must then end the watch as compacted, as etcd does with a watch that has fallen behind a
-// compaction. If no PrevKv is lost, lostPrevious returns 0.
+// lostPrevious checks whether a compaction has removed a PrevKv that w needs for s.events. If so, it returns the
+// compacted revision. Otherwise it returns 0.
+//
+// If a PrevKv is lost, the caller must end the watch as compacted. etcd does the same with a watch that has fallen
+// behind a compaction.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -113,8 +115,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the threshold for sorting the events of a window [segment] by key: at least this many watchers
-// must be catching up. Sorting saves each watcher a scan of the whole segment.
+// minLaggingForSort is the number of lagging watchers at which it pays to sort the events of a [segment] by key. Each
+// watcher can then look up its keys instead of scanning the whole segment.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next

@@ -18,8 +18,8 @@ type leaseSet struct {
 	// The restore uses this map if a key's lease is missing from leaseSet.live. A lease can be missing in three cases:
 	//   - The restore stops in the middle of a [Segment].
 	//   - The lease was revoked while the member was producing the last change set.
-	//   - The restore skipped the segment that granted the lease. Segments that end at the same revision are
-	//     sorted by time, so their order can be wrong if the members' clocks differ.
+	//   - The segment that granted the lease was sorted before its predecessor, so the restore skipped it. Differing
+	//     clocks can cause this, because segments that end at the same revision are sorted by time.
 	fallback map[int64]mvcc.Lease
 }
 
@@ -55,8 +55,7 @@ func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	}
 }
 
-// addFallback saves a lease in s.fallback. The restore looks there if the lease of a restored key is missing from the
-// live leases. addFallback ignores a lease that has no ID or is marked as revoked.
+// addFallback adds l to s.fallback, unless l has no ID or is marked as revoked.
 func (s *leaseSet) addFallback(l mvcc.Lease) {
 	if l.ID != 0 && l.TTL != RevokedTTL {
 		s.fallback[l.ID] = l

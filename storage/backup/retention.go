@@ -24,21 +24,21 @@ const minInterval = time.Hour
 
 // nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
 //
-// Steady time follows the clock, but advances by at most the expected interval from one backup to the next. Retention
+// Steady time follows the clock, but advances by at most expectedInterval from one backup to the next. Retention
 // measures the ages of backups in steady time. So a clock jump or a long pause cannot expire all backups at once.
 //
-// The expected interval is given by scheduled. If scheduled is 0, the interval is estimated.
-func nextSteadyTime(previous *Manifest, now time.Time, scheduled time.Duration) (time.Time, time.Duration) {
+// If there is no backup schedule, pass 0 as expectedInterval. nextSteadyTime then estimates the interval.
+func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
 	}
 	interval := max(now.Sub(previous.Time), 0)
-	if scheduled == 0 {
+	if expectedInterval == 0 {
 		// There is no backup schedule, so expect the same interval as between the two previous backups.
-		scheduled = max(previous.Interval, minInterval)
+		expectedInterval = max(previous.Interval, minInterval)
 	}
 	// Steady time never goes back, even if the clock does, because interval is never negative.
-	return previous.steadyTime().Add(min(interval, scheduled)), interval
+	return previous.steadyTime().Add(min(interval, expectedInterval)), interval
 }
 
 // keeps returns the backups to keep, as a map by backup ID. A value of true means that the [Segment] files after the
@@ -63,24 +63,23 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep the newest rule.Last backups. Also keep all backups in the period of length rule.Within that ends at the
-		// newest backup. A restore to the start of that period needs the last backup before it, so keep that one too.
+		// Keep the newest rule.Last backups. Also keep the backups in the rule.Within period, which ends at the
+		// newest backup. A restore to the start of that period needs an earlier backup, so keep one more.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Keep the last backup of each Line (an unbroken sequence of revisions). That backup is valuable, because the Line
-	// may have ended with the loss of the cluster. But skip it if it predates the oldest backup that the retention rule
-	// keeps.
+	// Keep the last backup of each [Line], because the Line may have ended with the loss of the cluster. Do so only for
+	// backups that are at least as new as the oldest backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// The retention period begins at the backup windowStart. All later changes must stay restorable, including
-		// those of other Lines. A segment can be applied only to a backup of its own [Line]. So if another Line has
-		// segments in the period, keep that Line's last backup from before the period.
+		// Every change since windowStart must stay restorable, even if it belongs to another [Line]. A segment can be
+		// applied only to a backup of its own Line. So if l has segments after windowStart, keep l's last backup before
+		// windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

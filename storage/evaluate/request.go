@@ -20,8 +20,8 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision. It is 0 until the request changes a key. It is then provisional, and above every
-	// revision that the request can see. takeRevision assigns the final revision.
+	// main is the request's revision, or 0 if the request has changed no key. The first change sets a provisional
+	// revision, higher than any that the request can see. takeRevision later replaces it with the final revision.
 	//
 	// A [Mirror] request leaves this field at 0, because each change keeps its revision from the source cluster.
 	main int64
@@ -47,8 +47,8 @@ type request struct {
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// beforeChanges holds functions that write the effects that must precede the key changes. The only such effects
-	// are the lease grants of a Mirror request.
+	// beforeChanges holds functions whose effects must precede the changes of keys. Only a [Mirror] request uses them,
+	// to grant leases.
 	beforeChanges []func(*mvcc.Effects)
 	// afterChanges holds functions that append more effects after the key changes. These effects concern leases,
 	// compaction and internal tables (see [Records]).
@@ -76,17 +76,17 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions, because another group may
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
-	assumed := r.main
-	// NB: Config.Next can return less than r.main, the provisional revision. That happens if this member has applied
-	// changes from a new sequencer, but has not yet noticed that it was replaced. The revision then does not matter,
-	// because the request's log entry will be dropped.
-	r.main = max(r.s.cfg.Next(), assumed)
-	if r.main != assumed {
+	provisionalRev := r.main
+	// NB: Config.Next can return less than provisionalRev. That happens if this member still acts as the sequencer, but
+	// has already applied changes from its successor. The request's log entry will then be dropped, so its revision
+	// does not matter.
+	r.main = max(r.s.cfg.Next(), provisionalRev)
+	if r.main != provisionalRev {
 		for i := range r.changes {
-			r.changes[i].renumber(assumed, r.main)
+			r.changes[i].renumber(provisionalRev, r.main)
 		}
 	}
-	r.setResultRevisions(res, assumed)
+	r.setResultRevisions(res, provisionalRev)
 	for _, l := range r.deferredFilters {
 		l.finish()
 	}
@@ -105,11 +105,11 @@ func (c *change) renumber(from, to int64) {
 	}
 }
 
-// setResultRevisions corrects the revisions in res and its nested results. assumed is the provisional revision that
-// the evaluation used, and r.main is the final one.
-func (r *request) setResultRevisions(res *Result, assumed int64) {
+// setResultRevisions corrects the revisions in res and its nested results. The evaluation used provisionalRev, but the
+// final revision is r.main.
+func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	switch {
-	case res.Revision == assumed:
+	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
 		// This op ran before the transaction's first change, so report revision r.main-1. That revision may belong to a
@@ -117,23 +117,23 @@ func (r *request) setResultRevisions(res *Result, assumed int64) {
 		// revisions.
 		res.Revision = r.main - 1
 	}
-	if r.multiOp && r.main != assumed {
-		renumber(res.KVs, assumed, r.main)
-		renumber(res.PrevKVs, assumed, r.main)
+	if r.multiOp && r.main != provisionalRev {
+		renumber(res.KVs, provisionalRev, r.main)
+		renumber(res.PrevKVs, provisionalRev, r.main)
 	}
 	for i := range res.Responses {
-		r.setResultRevisions(&res.Responses[i], assumed)
+		r.setResultRevisions(&res.Responses[i], provisionalRev)
 	}
 }
 
-// renumber replaces a request's provisional revision (from) with its final revision (to) in kvs. This affects only the
-// keys that the request itself wrote.
-func renumber(kvs []*mvccpb.KeyValue, from, to int64) {
+// renumber replaces provisionalRev with finalRev in kvs. Only the keys that the request itself wrote have
+// provisionalRev.
+func renumber(kvs []*mvccpb.KeyValue, provisionalRev, finalRev int64) {
 	for _, kv := range kvs {
-		if kv.ModRevision == from {
-			kv.ModRevision = to
-			if kv.CreateRevision == from {
-				kv.CreateRevision = to
+		if kv.ModRevision == provisionalRev {
+			kv.ModRevision = finalRev
+			if kv.CreateRevision == provisionalRev {
+				kv.CreateRevision = finalRev
 			}
 		}
 	}
@@ -224,8 +224,8 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			// Preallocate only for several changes. For a single change append is cheaper, because grow zeroes the
-			// memory.
+			// Preallocate only if there are several changes. grow zeroes the memory, so a plain append is cheaper for a
+			// single change.
 			s.scope.grow(r.size)
 		}
 	}

@@ -22,7 +22,7 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writeMu is held during a write. It guards failed and changes. Acquire it before mu.
+	// writeMu is held during a write. It guards the next two fields. Acquire it before mu.
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool
@@ -84,8 +84,10 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes r's raft message to the log and calls r.done, both on the caller's goroutine. It does nothing and
-// returns false if another write is running or queued. REQUIRES: no message for r.log is queued.
+// writeNow writes r's raft message to the log and calls r.done, both on the caller's goroutine. If a write to any log
+// is running or queued, writeNow does nothing and returns false.
+//
+// REQUIRES: no message for r.log itself is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writeMu.TryLock() {
 		return false

@@ -191,7 +191,7 @@ func (d *DataDir) Identity() (Identity, bool) {
 	return d.version.identity, true
 }
 
-// CreatedBy returns the version of Pebbledash that created the directory, or "" if it is new.
+// CreatedBy returns the version of Pebbledash that created the directory. It returns "" for a new directory.
 func (d *DataDir) CreatedBy() string {
 	if d.version == nil {
 		return ""
@@ -199,10 +199,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably stores the given identity, if the directory is new. In that case the identity must be complete.
+// Bind gives a new directory its identity, and stores that identity durably. All required fields must be set.
 //
-// If the directory already has an identity, Bind only checks that it matches the non-zero fields of the given
-// one. The check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
+// If the directory already has an identity, Bind only checks that the non-zero fields of the argument match the stored
+// identity. The check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -218,9 +218,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// The format level of a new cluster's member starts at [group.LogFileFormats]. A joining member adopts the level of
-	// the existing cluster instead (see bindDir). That member can then still be downgraded to the release that the
-	// other members run.
+	// A member of a new cluster starts at format level [group.LogFileFormats]. A joining member adopts the level of the
+	// existing cluster instead (see bindDir), so that it can be downgraded to the release that the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -278,8 +277,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// The directory for log files exists, but is empty. It may be just a mount point, while the raft logs are still in
-	// the old log database (LogDir). So report the logs as moved only if LogDir is empty too.
+	// raft/ exists but is empty, so it may be just a mount point. The raft logs could then still be in their old
+	// location, log/. Report that they are in raft/ only if log/ is empty too.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -342,17 +341,17 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/. Newer formats keep the logs in raft/. hasRows
-		// is true if the Pebble database exists; raft/ is then allowed to be missing.
+		// Older formats keep the raft logs in a Pebble database in log/. Newer formats keep them in raft/. So raft/ is
+		// allowed to be missing while the Pebble database exists.
 		//
-		// An empty log/ is usually just a mount point. It counts as a database only if state/ is empty too, as it is
-		// for a joining member before its first start.
-		hasRows := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
+		// An empty log/ is usually just a mount point, not a database. The exception is a joining member before its
+		// first start: its log/ and state/ are both empty.
+		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
 		case !slices.Contains(names, stateName):
 			lost = stateName
-		case v.format >= group.LogFileFormats && !slices.Contains(names, logFilesName) && !hasRows:
+		case v.format >= group.LogFileFormats && !slices.Contains(names, logFilesName) && !hasPebbleLog:
 			lost = logFilesName
 		case v.format < group.LogFileFormats && !slices.Contains(names, logName):
 			lost = logName
@@ -476,15 +475,15 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	// missing counts the directories that MkdirAll must create. Their parents are parents[:missing].
-	missing := 0
+	// numMissing is the number of directories that MkdirAll must create. Their parents are parents[:numMissing].
+	numMissing := 0
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))
 		if !d.exists(at) {
-			missing = len(parents)
+			numMissing = len(parents)
 		}
 	}
-	if missing > 0 {
+	if numMissing > 0 {
 		if err := d.fs.MkdirAll(d.dir, dirMode); err != nil {
 			return err
 		}
@@ -492,7 +491,9 @@ func (d *DataDir) makeDir() error {
 	// Also sync the parents that already existed. An earlier process may have created them, and been killed before it
 	// could sync them.
 	for i, parent := range parents {
-		if err := engine.SyncDir(d.fs, parent); err != nil && (i < missing || !cantSync(err)) {
+		// Tolerate a parent that cannot be synced, unless MkdirAll has just modified it. An earlier process presumably
+		// could not write to such a parent, so there should be nothing to sync.
+		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}
 	}
@@ -500,10 +501,6 @@ func (d *DataDir) makeDir() error {
 }
 
 // cantSync reports whether err means that a directory cannot be synced, because of its permissions or its file system.
-//
-// makeDir ignores these errors for the parent directories that it has not modified. It syncs those parents only in case
-// an earlier process modified them and was killed before its own sync. That is unlikely for a parent that cannot be
-// synced: the earlier process presumably could not write to it either.
 func cantSync(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) ||
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
@@ -512,21 +509,21 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check that content decodes back to v. This fails if content is too long, or if a name is invalid UTF-8, which
-	// JSON cannot hold.
+	// Check that the encoded file can be decoded back to v. The check fails if the file is too long, or if a name is
+	// invalid UTF-8, which JSON cannot hold.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
-	logs, others := logName, logFilesName
+	logDir, unusedLogDir := logName, logFilesName
 	if v.format >= group.LogFileFormats {
-		logs, others = others, logs
+		logDir, unusedLogDir = unusedLogDir, logDir
 	}
-	// The raft log's directory has a different name in each log format. An earlier start may have left an empty
-	// directory under the unused name.
-	if err := d.checkRemoved(others, d.fs.Remove(d.path(others))); err != nil {
+	// Older formats keep the raft logs in log/, and newer ones in raft/. Remove the directory that v's format does not
+	// use. An earlier start may have created it and left it empty.
+	if err := d.checkRemoved(unusedLogDir, d.fs.Remove(d.path(unusedLogDir))); err != nil {
 		return err
 	}
-	for _, name := range []string{logs, stateName} {
+	for _, name := range []string{logDir, stateName} {
 		if err := d.fs.MkdirAll(d.path(name), dirMode); err != nil {
 			return err
 		}

@@ -39,8 +39,8 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates the metrics that the member updates as it works. It registers the Prometheus collectors among them
-// with reg, which may be nil. Member.register adds the other metrics.
+// newMetrics creates the metrics that the member updates as it works. It registers the fields that have a Prometheus
+// type with reg, which may be nil. Member.register registers all other metrics.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -99,12 +99,12 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// The confirmation method counts a failed attempt to get the revision for a linearizable read. Server-side timeouts
-// have their own counter.
+// confirmation records the outcome of an attempt to get the revision for a linearizable read. It counts nothing if the
+// attempt has succeeded or the client has given up. A server-side timeout counts as a slow read, and any other error as
+// a failed read.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		// Count nothing if the read has succeeded or the client has given up.
 	case errors.Is(err, group.ErrTimeout):
 		m.slowReads.Add(1)
 	default:
@@ -135,8 +135,9 @@ func (m *metrics) countRequest(op evaluate.Op, res *evaluate.Result) {
 		if ranges > 0 {
 			m.ranges.Add(ranges)
 		}
+		// As in etcd, count a transaction only if it has more than one operation.
 		if ranges+writes > 1 {
-			m.txns.Add(1) // etcd does not count a single operation as a transaction.
+			m.txns.Add(1)
 		}
 	}
 }

@@ -47,8 +47,8 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	}
 }
 
-// Scanner is a Cursor over stored rows. Later writes and deletions of compacted versions do not affect an open Scanner.
-// It must be closed, and is not safe for concurrent use.
+// Scanner is a Cursor over stored rows. An open Scanner is not affected by later writes, or by the deletion of
+// compacted versions. It must be closed, and is not safe for concurrent use.
 type Scanner struct {
 	openSegment
 	// rest is the list of [Segment] values that remain to be scanned after the current one.
@@ -59,7 +59,7 @@ type Scanner struct {
 
 	// started is set once the iterator is positioned. done is set when no rows are left.
 	started, done bool
-	// steps counts the visited rows, to decide when to check ctx.
+	// steps is the number of rows visited so far. The scan checks ctx once every stepsPerCheck rows.
 	steps int
 
 	key     []byte
@@ -72,8 +72,8 @@ type Scanner struct {
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
-	// deletes holds the BulkDeletes that might cover keys in the segment's key range, and whose tombstones are not all
-	// written yet.
+	// deletes holds the unfinished bulk deletes that might cover keys in the range. A bulk delete is unfinished until
+	// all its tombstones are written.
 	deletes bulkDeletes
 }
 
@@ -269,9 +269,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// Compute an upper bound on the KeyValue's protobuf size. The stored row holds the value, create revision, version
-	// and lease, and encodes numbers as varints, as protobuf does. To the row's size, add the key, the mod revision,
-	// and protobuf's tags and length prefixes.
+	// The size of the stored row bounds four fields of the KeyValue: Value, CreateRevision, Version and Lease. That
+	// holds because the row encodes numbers as varints, like protobuf. Add the sizes of Key and ModRevision, plus
+	// protobuf's tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -1,15 +1,16 @@
 // Package sequencer begins and ends the epochs in which a member is the sequencer, and coordinates transactions over
 // several groups. Such a transaction is committed by a decision, an entry in the core group's log.
 //
-// To begin an epoch, the package fences each group: it writes an entry that makes the group drop further entries of
-// earlier epochs. It then completes the last decision in every group that has not applied its part.
-// Sections 3, 5 and 6 of docs/protocol.md describe the protocol and its safety argument.
+// To begin an epoch, the sequencer writes a fence to each group's log. After the fence, the group drops entries of
+// earlier epochs. Some groups might not have applied their part of the last decision yet, so the sequencer then
+// completes that decision in those groups. Sections 3, 5 and 6 of docs/protocol.md describe the protocol and its safety
+// argument.
 //
 // The package has no long-lived goroutine. It is called by requests and by the groups' loops. A call from a
 // loop never blocks. storage/evaluate evaluates the requests, and storage/group writes the log.
 //
-// [FindAbandoned] stands apart: it examines the logs for --force-new-cluster, before any group runs.
-// [LastDecision] serves storage/inspect, which reads the state of a stopped member.
+// Two functions are used while no group runs. [FindAbandoned] examines the logs for --force-new-cluster. [LastDecision]
+// serves storage/inspect, which reads the state of a stopped member.
 //
 // # Invariants
 //

@@ -7,6 +7,6 @@
 // The tests run a session of kubectl and HTTP requests. They check:
 //   - the responses to clients
 //   - the objects that survive a kill of the store
-//   - kube-apiserver's warnings and errors about storage, which must also appear in a baseline recorded with etcd
-//     (storagelog_test.go)
+//   - kube-apiserver's log (storagelog_test.go). A warning or error about storage is allowed only if it also occurs
+//     with etcd, according to a recorded baseline.
 package kube

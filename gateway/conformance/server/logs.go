@@ -1,7 +1,7 @@
 package server
 
-// LogArgs returns the flags that set the length of a member's raft logs. Short logs make snapshots and state flushes
-// frequent. With long logs, a test would wait minutes or hours for a snapshot or a flush.
+// LogArgs returns the flags that set the length of a member's raft logs. With short logs, the member often takes a
+// snapshot and flushes its state. With long logs, a test would wait minutes or hours for either.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

@@ -17,10 +17,10 @@ type Specificity int
 
 // The values of Specificity, from the least to the most precise.
 const (
-	ByScope    Specificity = iota // by namespace, as with "-n shop" or "-A"
-	ByResource                    // by resource, as with "rolebindings"
-	ByName                        // by name, as with "jobs/pay"
-	never
+	ByScope    Specificity = iota // selected by namespace, as with "-n shop" or "-A"
+	ByResource                    // selected by resource, as with "rolebindings"
+	ByName                        // selected by name, as with "jobs/pay"
+	never                         // above any selection, for rules that the user cannot override
 )
 
 // These kinds get special treatment. They are spelled as kindOf returns them.
@@ -35,11 +35,11 @@ const (
 	kindVolume      = "PersistentVolume"
 )
 
-// A rule keeps certain objects out of a plan, regardless of their field managers.
+// A rule excludes certain objects from an undo plan, even if a person wrote them.
 type rule struct {
 	reason string
-	// override is the lowest [Specificity] that overrides the rule. For example, ByName exempts the objects that the
-	// user selects by name.
+	// override is how precisely the user must select an object to restore it despite the rule. For example, ByName
+	// means that the user must name the object.
 	override Specificity
 	// risk is the warning to show if the user overrides the rule and restores the object. It describes the irreversible
 	// effect of restoring the object.
