@@ -59,9 +59,8 @@ type Mux struct {
 	// if the gRPC server cannot serve plain HTTP requests (Config.OnlyGRPC).
 	http2Conns sync.Map
 
-	// limiter limits the number of connections. It also tracks the pending connections, which neither the gRPC server
-	// nor the HTTP server has taken over yet. Mux.Close closes the pending connections, because they would delay gRPC's
-	// shutdown.
+	// limiter limits the number of connections. It also tracks the pending connections, which are still in their
+	// handshake. Mux.Close closes these connections, because gRPC's shutdown would wait for the handshakes.
 	limiter *entrance.Limiter
 }
 
@@ -146,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands the connection c to the HTTP server, which receives the given wrapper in place of c. It always
-// returns an error, which makes gRPC abandon its handshake.
+// passToHTTP hands wrapped, a wrapper around c, to the HTTP server. It always returns an error, which makes gRPC
+// abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()
@@ -160,8 +159,8 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState must be installed as the HTTP server's ConnState hook. When the HTTP server closes an HTTP/2 connection
-// (see Config.OnlyGRPC), ConnState stops counting that connection against the connection limit.
+// ConnState must be installed as the HTTP server's ConnState hook. It tells the connection limiter when the HTTP server
+// has closed an HTTP/2 connection. The HTTP server gets such connections only if Config.OnlyGRPC is set.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return

@@ -30,8 +30,8 @@ type directAuthenticator struct{ *Config }
 // proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous refuses a request that bypasses kube-apiserver and has no credentials. It is used only if
-// Config.Kubeconfig is set, because such a request would then escape kube-apiserver's RBAC.
+// errAnonymous refuses a request that bypasses kube-apiserver and has no credentials. Serving such a request would
+// circumvent kube-apiserver's RBAC. The check is made only if Config.Kubeconfig is set.
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: go through " +
 	"kube-apiserver, present a client certificate, or log in as a user of the store")
 
@@ -65,9 +65,9 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request claims to come through a kube-apiserver, but this member could not verify that. Either it does
-		// not trust that kube-apiserver, or it has not loaded the authentication settings yet. Reject the request: this
-		// authenticator knows only the store's own users, not those of Kubernetes.
+		// The request claims to come through a kube-apiserver, but this member could not verify the claim. The member
+		// either does not trust that kube-apiserver, or has not loaded the authentication settings yet. Reject the
+		// request, because this authenticator knows only the store's own users.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

@@ -116,10 +116,10 @@ func (b backlog) bytes() (n int64) {
 // maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes parts. If wait is false, send writes only as much as it can without blocking, and returns the
-// rest.
-func (s *socket) send(parts [][]byte, wait bool) (left [][]byte, err error) {
-	s.parts, s.wait, s.writeErr = parts, wait, nil
+// send writes the given buffers to the socket. If mayBlock is false, send writes only as much as it can without
+// blocking, and returns the unwritten data.
+func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
+	s.parts, s.wait, s.writeErr = parts, mayBlock, nil
 	err = s.raw.Write(s.writeFunc)
 	left, s.parts = s.parts, nil
 	return left, errors.Join(err, s.writeErr)

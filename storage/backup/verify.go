@@ -24,7 +24,8 @@ type Verified struct {
 	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
 	// backup.
 	EqualsChanges bool
-	// Segments is the number of [Segment] files that were applied. Reached is the revision after the last one.
+	// Segments is the number of [Segment] files that were applied. Reached is the revision that the restored data had
+	// afterwards.
 	Segments int
 	Reached  int64
 	// Damage describes each problem that was found.
@@ -38,7 +39,7 @@ type Verified struct {
 // backup, or at a [Hole] (a range of missing revisions).
 type Check struct {
 	Plan *Plan
-	// next is the backup that follows Check.Plan.Segments, or nil.
+	// next is the next backup, at which the segments end. It is nil if they end without one.
 	next *Manifest
 	// hole is the range of missing revisions that follows the last revision of Check.Plan, or nil.
 	hole *Hole
@@ -135,11 +136,11 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole reports h, a range of missing revisions, in v.Damage. It makes an exception if a compaction caused the hole
-// and a later backup exists, because such a hole is harmless.
+// checkHole adds h, a range of missing revisions, to v.Damage unless h is harmless. A hole is harmless if a compaction
+// caused it and a later backup exists.
 //
-// To find the cause, checkHole reads the first segment after the hole. If a later backup exists but the store fails to
-// deliver that segment, checkHole cannot decide, and returns an error.
+// checkHole learns the cause from the first segment after the hole. It returns an error if it needs the cause but
+// cannot fetch that segment.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -10,8 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Reader reads a state at revisions that no longer change. *mvcc.Store and *keyspace.Space implement it. The
-// caller must not modify the KeyValues that a Reader or its cursors return.
+// Reader reads keys at a given revision. The caller must choose a revision up to which no more changes can arrive.
+// *mvcc.Store and *keyspace.Space implement Reader.
+//
+// The caller must not modify the KeyValues that a Reader or its cursors return.
 type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
@@ -50,20 +52,22 @@ type scope interface {
 	change(c *change)
 	// grow reserves the given number of bytes in the buffer of encoded effects. It may do nothing.
 	grow(bytes int)
-	// advanceRevision raises the revision to main, but changes no key.
-	advanceRevision(main int64)
+	// advanceRevision raises the store's revision to rev without changing a key.
+	advanceRevision(rev int64)
 	// The core method returns the buffer for the core group's encoded effects. These effects change leases, the
 	// compacted revision and internal tables (see [Records]).
 	core() *mvcc.Effects
-	// The revoked method is called after a lease's revocation has been encoded. The [scope] can then record that the
-	// lease no longer has keys in any group.
+	// The method revoked tells the [scope] that a lease's revocation has been encoded. The scope can then record that
+	// the lease no longer has keys in any group.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
 }
 
-// stage evaluates requests one after another. Each request sees the applied state plus two kinds of pending changes:
-// those in flight (proposed to raft but not applied yet), and those of the raft entry being built.
+// stage evaluates requests one after another. Each request sees:
+//   - the applied state
+//   - the changes of earlier log entries that are not applied yet
+//   - the changes of the log entry being built
 type stage struct {
 	cfg   Config
 	state State
@@ -74,7 +78,7 @@ type stage struct {
 	steps int
 	// yieldInterval is the number of keys between two calls of Config.Meanwhile.
 	yieldInterval int
-	// yielding is set during a call of Config.Meanwhile.
+	// yielding is set while stage.yield runs the caller's hook, Config.Meanwhile.
 	yielding bool
 	scope    scope
 	// limits bounds how much one request may change. It is refreshed from Config.Limits for each new log entry.
@@ -144,7 +148,7 @@ func (s *stage) begin() {
 const maxReusedChanges = 128
 
 // defaultYieldInterval is how many keys a long evaluation processes before it yields to its caller through
-// [Config.Meanwhile]. That many keys take a fraction of a millisecond.
+// [Config.Meanwhile]. With this value, it yields after a fraction of a millisecond.
 const defaultYieldInterval = 256
 
 // SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.

@@ -45,18 +45,20 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 type Unapplied struct {
 	Index, Epoch uint64
 	Kind         Kind
-	// Committed is true if the entry is known to be committed. After a crash, it can be false for an acknowledged write.
+	// Committed is true if the log's commit index covers the entry. After a crash that index may be out of date, so
+	// Committed can be false even for an acknowledged write.
 	Committed bool
-	// Completes is the ID of the multi-group change that a [KindCompletion] entry applies to this group.
+	// Completes is used by a [KindCompletion] entry, which applies this group's part of a multi-group change. It holds
+	// the ID of that change.
 	Completes uint64
 	// Effects holds the entry's encoded effects on this group. The field Others holds the effects on the other groups,
 	// and is set only for a [KindDecision] entry. Both fields are valid only during the callback.
 	Effects, Others []byte
 }
 
-// EachUnapplied calls fn for each unapplied entry that would take effect if the whole log were applied. It follows the
-// rules of applier.add. An entry that was split into several raft entries is reassembled, and has the index of the last
-// of them.
+// EachUnapplied calls fn for each unapplied entry of the log. It skips the entries that applier.add would drop, such as
+// those of an earlier epoch. If an entry was split into pieces, fn gets the whole entry, with the index of its last
+// piece.
 //
 // EachUnapplied must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
@@ -111,8 +113,8 @@ func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) e
 	l.mu.Lock()
 	term := max(l.hard.GetTerm(), aboveTerm) + 1
 	l.mu.Unlock()
-	// First make the given member a voter. It may be a learner, and the removals below must not leave the group without
-	// a voter.
+	// The remaining member might be a learner. Make it a voter first, so that the group still has a voter after the
+	// other replicas are removed.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})

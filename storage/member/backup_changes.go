@@ -16,9 +16,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup does not match this cluster's revisions, for example because the cluster has been
-// restored since. The check uses the backup's last revision (its [backup.Mark]). ErrDiverged is also returned if that
-// revision is too old to be checked.
+// ErrDiverged means that a backup's last revision (its [backup.Mark]) does not match this cluster's revisions. For
+// example, the cluster may have been restored since the backup. ErrDiverged is also returned if that revision is too
+// old to be compared.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -30,34 +30,35 @@ type lineage struct {
 	// Moment holds a revision and its timestamp in Unix milliseconds. The revision is the newest one at or below
 	// backup.Mark.Revision that has a timestamp.
 	//
-	// Moment distinguishes two diverged sequences of revisions with the same Cluster and Origin, even after a
-	// compaction. Sequences diverge when two clusters are restored from the same backup, or when a cluster is rolled
-	// back.
+	// Moment detects diverged revisions when the other fields are equal, and does so even after a compaction. Revisions
+	// diverge when two clusters are restored from the same backup, or when a cluster is rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters when the [backup.Mark] was made. checkMark returns ErrDiverged if more than
-	// half of them have been removed since, because that suggests a restart with --force-new-cluster. After such a
-	// restart, any raft group may lack changes from before the Mark's revision.
+	// Voters lists the cluster's voters at the time when the [backup.Mark] was made. It detects a later restart with
+	// --force-new-cluster, which may lose changes from before the Mark's revision in any group. checkMark assumes such
+	// a restart if more than half of these voters have been removed.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases is the position in the member's [leaseJournal] from which the next call of WriteChanges reads lease
-	// changes. It does not identify a sequence of revisions, so checkMark does not compare it.
+	// Leases is a position in the member's [leaseJournal]. The next call of WriteChanges reads lease changes from
+	// there. checkMark ignores this field, because it says nothing about whether revisions have diverged.
 	Leases leaseCursor `json:"leases"`
 }
 
 // mark returns the [backup.Mark] that identifies rev in this cluster's sequence of revisions. If rev is compacted, it
 // returns mvcc.ErrCompacted and a Mark without a checksum.
 //
+// The Mark also stores journalPos, a position in the [leaseJournal]. The next change set lists only the lease changes
+// after that position.
+//
+// REQUIRES: the caller got journalPos before it chose rev. Otherwise the backups would miss the lease changes in
+// between.
+//
 // REQUIRES: all groups have applied their changes up to rev.
 //
 // REQUIRES: the caller keeps the databases open with [env.hold].
-//
-// REQUIRES: the caller got the lease cursor from [leaseJournal.cursor] before it chose rev. The next change set lists
-// only the lease changes after this cursor. With a later cursor, the backups would miss the lease changes between rev
-// and the cursor.
-func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (backup.Mark, error) {
+func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
 		Cluster: bk.id.ClusterID, Routes: bk.id.Routes, Origin: bk.backend.origin.encode(),
-		Voters: bk.backend.core.Replicas().Voters, Leases: leases,
+		Voters: bk.backend.core.Replicas().Voters, Leases: journalPos,
 	}
 	for _, s := range bk.backend.stores() {
 		at, ok, err := s.MomentOf(rev)
@@ -90,10 +91,10 @@ func (bk *backups) mark(ctx context.Context, rev int64, leases leaseCursor) (bac
 	return mark, err
 }
 
-// checkMark checks that the given [backup.Mark] identifies a revision that this cluster has created, at or below the
-// revision head. Otherwise it returns ErrDiverged.
-func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, head int64) error {
-	if theirs.Revision > head || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
+// checkMark checks that this cluster created the revision that the given [backup.Mark] identifies. That revision must
+// not exceed currentRev. If the check fails, checkMark returns ErrDiverged.
+func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev int64) error {
+	if theirs.Revision > currentRev || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
 	}
 	ours, err := bk.mark(ctx, theirs.Revision, leaseCursor{})
@@ -129,8 +130,8 @@ func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta
 	return d, bk.backend.maxCompacted(), nil
 }
 
-// CheckMark checks that mark names a revision that this cluster has created. It returns ErrDiverged if not, as can
-// happen after the cluster is restored from a backup. See [backup.Mark].
+// CheckMark checks that this cluster created the revision that a [backup.Mark] identifies. Otherwise it returns
+// ErrDiverged, as can happen after the cluster is restored from a backup.
 func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	head, err := m.ReadIndex(ctx)
 	if err != nil {
@@ -191,7 +192,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	// Include the times of compacted revisions, because versions written at those revisions may still be current.
+	// Read the timestamps of compacted revisions too. A key's current version may have been written at a compacted
+	// revision.
 	moments, err := bk.moments(after+1, to)
 	if err != nil {
 		return err
@@ -230,8 +232,8 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases and the records (cluster data, such as users) to store in a change set. It sets
-// head.AllLeases.
+// backupState returns the leases and the cluster data, such as users, that go into a change set. It sets head.AllLeases
+// if the result lists all leases, rather than only the changed ones.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

@@ -26,11 +26,12 @@ type env struct {
 	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
 	// env.release.
 	workers sync.WaitGroup
-	// startMu is read-locked while a worker is added. Member.close briefly write-locks it after stopCtx has ended, so
-	// that no worker starts later.
+	// startMu keeps workers from starting during shutdown. env.run and env.hold read-lock it while they check stopCtx
+	// and add a worker. After stopCtx has ended, Member.close write-locks it to wait for the calls that have passed the
+	// check.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
-	// failed is closed when failure is set.
+	// The channel failed is closed once an error is stored in env.failure.
 	failed chan struct{}
 }
 

@@ -106,8 +106,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// The group has no leader, so campaign. Then wait two extra election timeouts before the next attempt. This
-		// member cannot win with an outdated log, and the pause lets the other members elect a leader in that case.
+		// The group has no leader, so campaign. The campaign fails if this member's log is outdated. So wait two extra
+		// election timeouts before the next attempt, to let another member win.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -239,11 +239,12 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Abort the calls to a former sequencer only if it was already unresponsive when the new leader was elected.
-		// Here, unresponsive means silent for more than half an election timeout.
+		// Abort the calls to a former sequencer only if it was already silent when the new leader was elected, and had
+		// been for more than half an election timeout.
 		//
-		// Silence that begins after the election is normal, because followers send each other no raft messages. In that
-		// case keep waiting: the former sequencer can still report which writes had no effect.
+		// Silence that begins after the election is normal: the former sequencer is now a follower, and followers send
+		// each other no raft messages. In that case keep waiting, because it can still report which writes had no
+		// effect.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

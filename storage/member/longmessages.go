@@ -84,8 +84,8 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	})
 }
 
-// receiveLong receives a long message for backend.replicas[place].
-func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) error {
+// receiveLong reads an oversized raft message in chunks, and passes it to the replica with the given index.
+func (rt *raftTransport) receiveLong(index int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {
 		chunk, err := next()
@@ -107,6 +107,6 @@ func (rt *raftTransport) receiveLong(place int, next func() ([]byte, error)) err
 	if msg.GetTo() != rt.id.MemberID {
 		return fmt.Errorf("member: received a raft message for another member, %s", FormatID(msg.GetTo()))
 	}
-	rt.backend.replicas[place].Step(msg)
+	rt.backend.replicas[index].Step(msg)
 	return nil
 }

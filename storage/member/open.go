@@ -142,7 +142,7 @@ func (m *Member) openReplicas(ctx context.Context) error {
 	return nil
 }
 
-// openLine creates the [revline.Line], which tracks revisions across all groups, and the sequencer.
+// openLine creates the sequencer and the [revline.Line], which tracks revisions across all groups.
 func (m *Member) openLine() error {
 	line := revline.Config{
 		Sink:     m.cfg.Events,
@@ -223,7 +223,7 @@ func (m *Member) startWorkers() {
 		for _, r := range m.backend.replicas {
 			r.Stop()
 		}
-		// End the epoch again: this member may have become the sequencer while the groups were stopping.
+		// This member may have become the sequencer while the groups were stopping. End that new epoch too.
 		m.seq.local.End()
 		m.writes.failAnswers()
 	})

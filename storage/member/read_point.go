@@ -79,7 +79,7 @@ func (rp *readPath) askPoints() {
 }
 
 // askMinCoreIndex is an optional field of a methodPoint request. It asks the sequencer to add MinCoreIndex to the
-// reply. Older releases send neither field.
+// reply. Older releases send neither askMinCoreIndex nor MinCoreIndex.
 //
 // methodPoint is the peer RPC that fetches the [revline.Point] for a linearizable read. Its encoding is part of the
 // protocol between members. All fields are uvarints:

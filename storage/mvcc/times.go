@@ -118,8 +118,9 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the revision timestamps that are older than t, even if their revisions can still be read. The
-// newest of these timestamps is kept, because the revisions that follow it may have no timestamp of their own.
+// ForgetTimes deletes all but the newest of the revision timestamps that are older than t. The newest one stays,
+// because the revisions that follow it may have no timestamp of their own. A timestamp is deleted even if its revision
+// can still be read.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -37,14 +37,14 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 // callTable assigns IDs to the calls of a connection. An ID consists of an index into callTable.slots and that slot's
 // use count. The count keeps a late reply from matching a newer call in the same slot.
 type callTable struct {
-	// max limits the number of concurrent calls. It is at most 1 << slotBits, so that an index into callTable.slots
-	// fits in a call's ID.
+	// max is the limit on concurrent calls. It must not exceed 1 << slotBits, because a call's ID has only slotBits
+	// bits for the slot's index.
 	max int
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
 	slots []callSlot
-	// free is a stack of the unused indexes of callTable.slots, so the table grows only to the peak number of calls.
+	// free is a stack of the unused indexes of callTable.slots. The table grows only when this stack is empty.
 	free   []uint32
 	closed bool
 }
@@ -98,12 +98,12 @@ func (t *callTable) remove(id uint64) *pendingCall {
 	return c
 }
 
-// find returns the IDs of the calls whose method satisfies matches.
-func (t *callTable) find(matches func(method byte) bool) (ids []uint64) {
+// find returns the IDs of the calls for which matchMethod returns true.
+func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, s := range t.slots {
-		if s.call != nil && matches(s.call.method) {
+		if s.call != nil && matchMethod(s.call.method) {
 			ids = append(ids, s.uses<<slotBits|uint64(i))
 		}
 	}
@@ -153,7 +153,9 @@ func (p *callPool) get() *pendingCall {
 	return &pendingCall{done: make(chan struct{}, 1)}
 }
 
-// put recycles a call. REQUIRES: it is neither in the table nor in the queue.
+// put recycles c.
+//
+// REQUIRES: c is neither in the [callTable] nor in the send queue.
 func (p *callPool) put(c *pendingCall) {
 	*c = pendingCall{done: c.done}
 	p.pool.Put(c)
@@ -202,10 +204,10 @@ func (s *outbound) retract(id uint64, c *pendingCall) error {
 	return ErrUnknown
 }
 
-// abandon fails each pending call whose method satisfies matches.
-func (s *outbound) abandon(matches func(method byte) bool) {
+// abandon fails each pending call for which matchMethod returns true.
+func (s *outbound) abandon(matchMethod func(method byte) bool) {
 	var finished []*AsyncCall
-	for _, id := range s.calls.find(matches) {
+	for _, id := range s.calls.find(matchMethod) {
 		if c := s.calls.remove(id); c != nil {
 			c.err = s.retract(id, c)
 			finished = c.finish(finished)

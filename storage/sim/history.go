@@ -19,8 +19,10 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// The following methods, up to and including Lease, behave like the same methods of Model. There are two
-	// differences: Changes omits PrevKv, and Compacted returns 0 if there was no compaction.
+	// Changes, Previous, HashKV, Revision, Compacted, Leases and Lease behave like the methods of Model, with two
+	// exceptions:
+	//   - Changes omits PrevKv.
+	//   - Compacted returns 0 if there was no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)

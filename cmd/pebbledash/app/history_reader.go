@@ -312,10 +312,10 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and then resolves and checks the names in targets. The two string arguments are the start
-// and the end of the time range, in the syntax of historyclient.ParseMoment.
-func (f *historyFlags) open(cmd *cobra.Command, from, to string, targets []target) (*historyReader, error) {
-	hr, err := f.connect(cmd, from, to)
+// open connects to a member, and then resolves and checks the names in targets. The reader covers the time range from
+// start to end. Both bounds have the syntax of historyclient.ParseMoment.
+func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
+	hr, err := f.connect(cmd, start, end)
 	if err != nil {
 		return nil, err
 	}

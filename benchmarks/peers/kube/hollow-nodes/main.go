@@ -48,8 +48,7 @@ func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
 	}
 }
 
-// firstRegisterer wraps Prometheus' default registerer. Like firstOnly, it ignores a collector whose name is
-// already registered.
+// firstRegisterer wraps Prometheus' default registerer, and ignores a collector whose name is already registered.
 type firstRegisterer struct{ prometheus.Registerer }
 
 func (r firstRegisterer) MustRegister(cs ...prometheus.Collector) {

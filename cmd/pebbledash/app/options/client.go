@@ -146,8 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// If MinTime is 0, use Pebbledash's default. etcd uses gRPC's default of five minutes instead, which would
-	// disconnect kube-apiserver for pinging too often: it pings twice a minute.
+	// Unlike etcd, do not let 0 select gRPC's default of five minutes. kube-apiserver pings twice a minute, so gRPC
+	// would disconnect it for pinging too often.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}
