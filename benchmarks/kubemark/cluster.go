@@ -37,8 +37,8 @@ type cluster struct {
 	token     string // the administrator's bearer token
 }
 
-// startCluster starts a cluster, and waits until all nodes are ready. It may return a cluster together with an
-// error. The caller must stop any non-nil cluster.
+// startCluster starts a cluster, and waits until all nodes are ready. The caller must stop any non-nil cluster, even if
+// startCluster also returns an error.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {

@@ -112,7 +112,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest returns the page's predefined sections, plus one section for each table of results that they omit.
+// withRest returns the page's predefined sections. It adds a section for each result table that has none.
 func withRest(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {
@@ -159,16 +159,16 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each of the section's metrics that has data. It also returns the title of the axis that
-// shows the rows, and the names of the result files that supplied the data.
-func (s section) charts(files []*record.File) (charts []*chart, below string, from []string) {
+// charts returns a chart for each of the section's metrics that has data. axisTitle is the title of the result table's
+// first column. fileNames lists the result files that supplied the data.
+func (s section) charts(files []*record.File) (charts []*chart, axisTitle string, fileNames []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}
 		for _, sheet := range s.sheets {
 			rows, names := rowsOf(files, sheet)
-			from = append(from, names...)
+			fileNames = append(fileNames, names...)
 			for _, r := range rows {
-				below = r.First
+				axisTitle = r.First
 				summary := stats.Summarize(finite(r.Values[metric]))
 				if math.IsNaN(summary.Median) {
 					continue
@@ -184,8 +184,8 @@ func (s section) charts(files []*record.File) (charts []*chart, below string, fr
 			charts = append(charts, c)
 		}
 	}
-	slices.Sort(from)
-	return charts, below, slices.Compact(from)
+	slices.Sort(fileNames)
+	return charts, axisTitle, slices.Compact(fileNames)
 }
 
 func (c *chart) add(row string, p point) {

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// The keys resemble Kubernetes keys. Each load has its own key prefix, called a folder, so that it does not change the
-// keys of another load.
+// The keys resemble Kubernetes keys. Each workload ([Load]) has its own key prefix, called a folder, so workloads do
+// not change each other's keys.
 const (
 	// readKeys is the number of keys that Prepare puts.
 	readKeys = 10_000
@@ -26,7 +26,7 @@ const (
 
 	keyDigits = 8
 
-	// readFolder is the path segment that identifies the keys that Prepare puts.
+	// readFolder is a segment of the key prefix. Prepare puts its keys under this prefix.
 	readFolder = "read"
 )
 

@@ -25,8 +25,8 @@ const (
 	DefaultMaxMutatingInflight = 200
 )
 
-// maxLimit is the largest concurrency limit that can be set for a resource. It also caps a client's RangeRequest.Limit
-// when the size of a list is estimated.
+// maxLimit is the largest concurrency limit that can be set for a resource. The estimate of a list's size also uses it,
+// as an upper bound for RangeRequest.Limit.
 const maxLimit = 1 << 20
 
 // Password checks may use at most 1/passwordShare of the processors.
@@ -61,7 +61,7 @@ func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
 
-// A reason records how a request's wait for seats ended: rejected (and why), cancelled or admitted.
+// A reason is the outcome of a request's wait for seats: admission, cancellation, or the cause of a rejection.
 type reason uint8
 
 const (

@@ -46,8 +46,7 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: use [console.parseStart] for the start of a period. There the zero Moment would mean the beginning of the
-// history, and not the present.
+// NB: use [console.parseStart] for the start of a period, because a zero start means the beginning of the history.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -103,8 +102,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Once t.Lacks is set, keep it: the requested time is before the start of the history. Only the page's first read
-	// can detect this, because later reads ask for a revision instead of that time.
+	// Never reset t.Lacks, which means that the requested time is older than the history. Only the page's first read
+	// can detect this condition, because later reads ask for a revision instead of a time.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

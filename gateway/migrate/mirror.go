@@ -36,9 +36,9 @@ type Config struct {
 	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
 	WorkDir string
 	Clock   clock.Clock
-	// Report is called frequently with the progress. Retrying is called with each error that causes
-	// a retry.
-	Report   func(Progress)
+	// Report is a callback that frequently receives the progress.
+	Report func(Progress)
+	// Retrying is a callback that receives each error that causes a retry.
 	Retrying func(error)
 }
 
@@ -83,7 +83,7 @@ type mirror struct {
 
 	// noRoom explains why the destination would soon refuse writes, or is empty. It is reported as Progress.NoRoom.
 	noRoom string
-	// head and compacted are the source's last known revision and compacted revision.
+	// The source's current revision and its compacted revision, as last seen.
 	head, compacted int64
 	// sentCompacted is the last compacted revision sent to the destination.
 	sentCompacted int64
@@ -106,8 +106,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Finishing a migration may enable authentication at the destination, which then refuses calls from this
-		// attempt because they carry no token. Retry in that case: the next attempt will log in.
+		// Also retry if the destination demands a login. Finishing a migration may enable authentication there, and the
+		// failed attempt had no token. The next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -176,7 +176,7 @@ func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func
 		return fmt.Errorf("%w; raise --max-request-bytes at the destination to the highest value ever used at the source", err)
 	}
 	if status.Code(err) == codes.FailedPrecondition {
-		// The destination refuses changes once the migration is finished. Check whether that is the cause.
+		// The destination may have refused the changes because the migration is already finished. Check its status.
 		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 		if failed != nil {
 			return fmt.Errorf("destination: %w", failed)
@@ -439,13 +439,13 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld updates m.head, the source's last known revision, from the changes that the watch has queued. It
-// does so only if more than pollInterval has passed since the given time.
+// refreshHeadIfOld raises m.head, the source's last known revision, to the newest revision that the watch has queued.
+// It does so only if queuedAt is more than pollInterval ago.
 //
-// The source is not polled while changes are being sent. With a stale m.head, the migration would report "in step"
-// even though the destination is falling behind.
-func (m *mirror) refreshHeadIfOld(since time.Time) {
-	if m.cfg.Clock.Since(since) > pollInterval {
+// The source is not polled while changes are being sent, so m.head becomes stale. Without the refresh, a destination
+// that falls behind would be reported as "in step".
+func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
+	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
 	}
 }
@@ -489,8 +489,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// If both clusters have the lease, copy it again only if refreshTTLs is set. The two TTLs can differ if the
-		// source has reused the lease ID.
+		// Skip a lease that both clusters have, unless refreshTTLs is set. A refresh matters if the source has reused
+		// the lease ID with a different TTL.
 		if there[id] && !refreshTTLs {
 			continue
 		}

@@ -51,7 +51,7 @@ func builtinPath(name string) (string, bool) {
 	return path, err == nil && objects.IsBuiltin(path)
 }
 
-// ResourceName returns kubectl's name for a resource, given its storage path. The path is relative to the prefix.
+// ResourceName returns kubectl's name for a resource. path is the resource's storage path below --etcd-prefix.
 func ResourceName(prefix route.Prefix, path string) string {
 	name := prefix.ResourceName(strings.TrimSuffix(string(prefix), "/") + "/" + path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {

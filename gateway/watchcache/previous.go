@@ -12,8 +12,8 @@ import (
 //
 // Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the total size of the events recorded in p.young and p.old. An event still counts after a newer
-	// version of its key has replaced it.
+	// maxBytes limits the size of the cache. The size counts every recorded event, even if a later event has changed
+	// the same key.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -64,8 +64,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory used by the previous values (PrevKv) attached to events. It includes the events themselves,
-	// because a.events keeps them from being garbage collected.
+	// bytes is the memory used by the attached previous values (PrevKv) and by their events. The events count because
+	// a.events keeps them from being garbage collected.
 	bytes atomic.Int64
 	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64

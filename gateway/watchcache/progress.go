@@ -42,8 +42,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Load Hub.fanned before w.queued. If w is then idle and not queued, it has received everything up to the loaded
-	// revision (invariant 4 in doc.go).
+	// The order matters: read the hub's revision first, and w.queued second. If w is then idle and not queued, it has
+	// received every event up to that revision (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -76,7 +76,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.minProgress, s.maxShown)
-	fanned := s.hub.fanned.Load() // Load fanned before checking the watchers (doc.go, invariant 4).
+	// Read the hub's revision before checking the watchers (invariant 4 in doc.go).
+	fanned := s.hub.fanned.Load()
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)
 		fanned = s.hub.fanned.Load()
@@ -104,8 +105,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The stream has no watchers, or a watcher starts above the revision to report. Drop this progress request, as
-		// RequestProgress does, and try the next one, if any.
+		// The stream has no watchers, or a watcher's start revision is still in the future. Drop this progress request,
+		// as RequestProgress does. Then try the next pending request, if any.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -35,7 +35,7 @@ func (r Replicas) Without(id uint64) Replicas {
 // Alone reports whether at most one member has a replica.
 func (r Replicas) Alone() bool { return len(r.Voters)+len(r.Learners) <= 1 }
 
-// Equal reports whether two groups have the same replicas.
+// Equal reports whether r and s have the same voters and the same learners.
 func (r Replicas) Equal(s Replicas) bool {
 	return slices.Equal(r.Voters, s.Voters) && slices.Equal(r.Learners, s.Learners)
 }
@@ -67,19 +67,19 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change to the raft configuration oldConf. In the core group, the change also stores
-// row, which describes the member.
+// ProposeConfChange proposes one change to the raft configuration oldConf. memberRow describes the member, and is
+// stored only in the core group.
 //
 // The change can fail silently, so the caller must check the result (Observer.Configured) and retry. Raft accepts one
 // change at a time, and can drop any proposal. A change is also ignored if the configuration or the sequencer's epoch
 // has changed by the time it is applied.
-func (g *Group) ProposeConfChange(oldConf Replicas, change ConfChange, member uint64, row []byte) {
+func (g *Group) ProposeConfChange(oldConf Replicas, kind ConfChange, member uint64, memberRow []byte) {
 	g.post(func() {
 		if !g.seq.begun {
 			return
 		}
 		guard := confGuard{g.seq.epoch, oldConf.digest()}
-		cc := &raftpb.ConfChange{Type: confChangeTypes[change].Enum(), NodeId: &member, Context: guard.append(row)}
+		cc := &raftpb.ConfChange{Type: confChangeTypes[kind].Enum(), NodeId: &member, Context: guard.append(memberRow)}
 		if err := g.rn.ProposeConfChange(cc); err != nil {
 			g.cfg.Logger.Debug("raft dropped a configuration change", "error", err)
 		}
@@ -94,11 +94,11 @@ type confGuard struct {
 	confDigest uint64
 }
 
-// append encodes the Context field of a raftpb.ConfChange. The field holds c.epoch and c.confDigest, 8 bytes each,
-// followed by row, which describes the member. The encoding is part of the log's format, and should not be changed.
-func (c confGuard) append(row []byte) []byte {
-	b := binary.BigEndian.AppendUint64(make([]byte, 0, 16+len(row)), c.epoch)
-	return append(binary.BigEndian.AppendUint64(b, c.confDigest), row...)
+// append returns the Context field of a raftpb.ConfChange: c.epoch (8 bytes), c.confDigest (8 bytes) and memberRow. The
+// encoding is part of the log's format, and should not be changed.
+func (c confGuard) append(memberRow []byte) []byte {
+	b := binary.BigEndian.AppendUint64(make([]byte, 0, 16+len(memberRow)), c.epoch)
+	return append(binary.BigEndian.AppendUint64(b, c.confDigest), memberRow...)
 }
 
 func splitGuard(context []byte) (c confGuard, row []byte, err error) {
@@ -151,8 +151,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// Keep the member's stored description (its row) if [Log.MakeSole] forced this change to promote the member to
-	// voter. Such a change carries no description.
+	// [Log.MakeSole] forces a promotion to voter that carries no description of the member. For such a change, keep the
+	// member's stored row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -208,25 +208,25 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed from the group, leaving member id as the only voter.
+// isLastVoter reports whether member id is the group's only voter, and this replica has been removed.
 //
-// If so, this replica votes for the remaining voter without comparing logs. This is safe, because that voter has all of
-// this replica's committed entries on disk.
+// The last voter needs this replica's vote until it learns that the removal is committed. A removed replica never
+// campaigns, so without that vote the group would stay leaderless forever (testdata/last-voter.txt).
 //
-// Until the remaining voter learns that the removal is committed, it needs this replica's vote to win an election. A
-// removed replica never campaigns, so without that vote the group would stay leaderless forever
-// (testdata/last-voter.txt).
+// This replica therefore votes for the last voter without comparing logs. That is safe, because the last voter has all
+// of this replica's committed entries on disk.
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// An unapplied configuration change would make the voter list stale, as can happen on a joining member. The code
-	// below searches the log for such a change, but sees only entries on disk. So return false while log writes are
-	// pending. The remaining voter will ask for this replica's vote again.
+	// Return false while log writes are pending, because the search below sees only entries on disk. Member id will ask
+	// for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}
+	// Search the log for an unapplied configuration change, which would make the voter list stale. A joining member can
+	// have such a change.
 	last, _ := g.cfg.Log.LastIndex()
 	changed, err := g.cfg.Log.readEntries(g.rn.BasicStatus().Applied+1, last+1, func(e *raftpb.Entry) bool {
 		return e.GetType() != raftpb.EntryNormal

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep makes the history receive the compacted versions of a group's store. From then on, [mvcc.Store.Scrub] copies
-// each version to the history before deleting it.
+// Keep connects a group's store to the history. From then on, [mvcc.Store.Scrub] copies each compacted version to the
+// history before deleting it.
 // REQUIRES: store.Scrub has not run yet.
 func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	st.stores = append(st.stores, store)
@@ -37,8 +37,7 @@ type keeper struct {
 	lastMissing int64
 	// slot is the ten-minute period of the history in which the current batch of versions is stored (see [slotSpan]).
 	slot slot
-	// minNextSlot is a lower bound for keeper.slot, the ten-minute period under which the next batch of versions is
-	// stored.
+	// minNextSlot is the earliest ten-minute [slot] in which the next batch of versions may be stored.
 	minNextSlot slot
 	// nowSlot is the ten-minute [slot] during which BeginRound was called.
 	nowSlot slot
@@ -73,8 +72,7 @@ func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxS
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It ends a batch of compacted versions where their [slot] ends. A slot is a
-// ten-minute period of the history.
+// BatchEnd implements mvcc.Keeper. It limits each batch of compacted versions to one ten-minute [slot].
 //
 // The history is sorted by slot and then by key, but a batch is sorted only by key. So a batch that spanned two slots
 // would be out of order.
@@ -86,11 +84,11 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The versions' times are unknown: the group has had no write since the cluster began to record revision
-			// times. This can happen after a restore.
+			// The group has no revision timestamps, because it has had no write since the cluster began to record them.
+			// This can happen after a restore.
 			//
-			// Store the versions in the current ten-minute [slot], even if they are older. ReadSince still finds them,
-			// because it reads all slots from the requested time onward.
+			// Store the batch in the current ten-minute [slot], although its versions may be older. ReadSince still
+			// finds the versions, because it reads all slots from the requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -110,12 +108,12 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 	return last
 }
 
-// slotOf returns the time slot in which m's revision was created. A time in the future counts as the current slot.
+// slotOf returns the ten-minute [slot] that contains m.Time. For a time in the future, it returns the current slot.
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSlot) }
 
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// After a crash, the mvcc store may offer versions that the history has already saved (k.covered). Skip them.
+	// Skip versions that the history already has. After a crash, the scrub may visit such versions a second time.
 	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
 }
 
@@ -185,8 +183,8 @@ func (st *Store) checkSpace() error {
 	return st.Err()
 }
 
-// hasSpace reports whether leastSpace would remain free after writing the given number of bytes. It returns true if the
-// free space cannot be measured, because false would make its callers drop versions.
+// hasSpace reports whether the disk has room for the given number of bytes, plus a reserve of leastSpace. If the free
+// space cannot be measured, hasSpace returns true, so that its callers do not drop versions.
 func (st *Store) hasSpace(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
 	return err != nil || !known || left >= leastSpace+bytes

@@ -54,7 +54,7 @@ func (ck *clocks) fetchOffset(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// ask returns how far another member's time is ahead of this member's.
+// ask measures the offset of another member's clock. The offset is positive if that clock is ahead of this member's.
 func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()

@@ -48,8 +48,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that could be promoted. The member must not
-// report readiness before then, because tools promote a learner as soon as it reports readiness.
+// waitInSync waits until this member is a voter or is ready for promotion. Tools promote a learner as soon as it
+// reports readiness, so the member must call waitInSync before it reports readiness.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)

@@ -107,9 +107,10 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers. Any segments older than
-			// a gap became obsolete after segment s was started. They still exist only because a crash interrupted or
-			// undid their removal.
+			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers.
+			//
+			// The segments before a gap are obsolete, even if they were still needed when segment s was created. They
+			// exist only because a crash interrupted or undid their removal.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--
@@ -145,8 +146,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
-		// Each log file begins with the state of every group's log. In the first replayed file, this state initializes
-		// the log. In a later file, it must match the log that has been replayed so far.
+		// Each file begins with one itemState for each group. In the first replayed file, the item initializes the
+		// group's log. In a later file, the item must match the entries replayed so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore EPIPE if the reader of the output has gone away. Flush detects this case, because it fails if any write to
-	// the output has failed. An EPIPE in err alone is not enough: it could come from a connection to a server.
+	// Ignore EPIPE only if the reader of the output has gone away. In that case Flush fails with EPIPE too. If Flush
+	// succeeds, an EPIPE in err has another cause, such as a connection to a server.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -237,8 +237,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Enforce stopLimit, so that a shutdown after a failure cannot hang forever. Main enforces the limit only after a
-	// signal.
+	// Limit the shutdown to stopLimit, so that it cannot hang forever. [Main] applies the same limit after a signal,
+	// but not after a failure of the server.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

@@ -153,7 +153,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)
 		if i%2 == 1 {
-			// Revision times are accurate only to about a second, so accept any revision of the preceding two seconds.
+			// The cluster records the time of a revision only to about a second. So a restore to a time may yield any
+			// revision that was current in the two seconds before that time.
 			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
 			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
 			require.LessOrEqual(tb, earliest, restoredAt, at)
@@ -176,7 +177,7 @@ func describe(key []byte, create, mod, version, lease int64, value []byte) strin
 	return fmt.Sprintf("%q %d %d %d %d %x", key, create, mod, version, lease, sha256.Sum256(value))
 }
 
-// history returns the revision at the given moment, and the keys that existed then according to the source's history.
+// history reads the source cluster's History service. It returns the revision and the keys at the given moment.
 func history(tb testing.TB, source *clientv3.Client, at *historypb.Moment) (revision int64, keys []string) {
 	tb.Helper()
 	stream, err := historypb.NewHistoryClient(source.ActiveConnection()).Versions(tb.Context(),

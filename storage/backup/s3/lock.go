@@ -86,8 +86,9 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
+	// Do not rewrite an expired lock. It would look valid to other processes, and block them needlessly.
 	if err := l.Err(); err != nil {
-		return err // The lock has expired. Writing the lock's S3 object again would needlessly block other processes.
+		return err
 	}
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
@@ -131,12 +132,12 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// Use the timestamp of our own lock as the bucket's current time. Another lock has expired if both conditions
-		// hold:
-		//   - Its timestamp differs from ours by more than lockLife, in either direction. It can be ahead of ours if
-		//     the bucket's clock was set back.
-		//   - It has not been renewed since just before we wrote our lock (firstListing). Without this check, a live
-		//     lock could look expired if this process froze after writing its own lock.
+		// The timestamp of our own lock serves as the bucket's current time. Another lock has expired if both
+		// conditions hold:
+		//   - It has not been renewed since firstListing was read. Without this check, a live lock could look expired
+		//     if our process froze after writing its own lock.
+		//   - Its timestamp differs from ours by more than lockLife. The timestamp can be ahead of ours if the bucket's
+		//     clock was set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
