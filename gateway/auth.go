@@ -124,12 +124,13 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	// Do not report a malformed hash yet. If the caller is not an administrator, the permission error takes precedence.
-	// If the user has the NoPassword option, the malformed hash is ignored.
-	var bad error
+	// hashErr is set if the password hash is malformed. It is reported later, for two reasons:
+	//   - A caller that is not an administrator must get the permission error instead.
+	//   - The hash is ignored if the target user has the NoPassword option.
+	var hashErr error
 	if r.Password == "" {
-		if hash, bad = base64.StdEncoding.DecodeString(r.HashedPassword); bad != nil {
-			hash, bad = nil, auth.ErrNoPasswordUser // etcd returns the same error.
+		if hash, hashErr = base64.StdEncoding.DecodeString(r.HashedPassword); hashErr != nil {
+			hash, hashErr = nil, auth.ErrNoPasswordUser // etcd returns the same error.
 		}
 	} else {
 		var err error
@@ -138,8 +139,8 @@ func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChang
 		}
 	}
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) {
-		if u, err := st.User(r.Name); err == nil && !u.NoPassword && bad != nil {
-			return nil, bad
+		if u, err := st.User(r.Name); err == nil && !u.NoPassword && hashErr != nil {
+			return nil, hashErr
 		}
 		return st.ChangePassword(r.Name, hash)
 	})

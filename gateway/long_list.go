@@ -60,8 +60,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// paddingTooLarge is set if the list might fit in grpcDefaultLimit, but exceeds it once padded to its estimated
-	// length (see [appendPadding]). longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
+	// paddingTooLarge is set if the padding (see [appendPadding]) may be the only reason why the answer exceeds
+	// grpcDefaultLimit. longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
 	paddingTooLarge bool
 }
 
@@ -205,13 +205,13 @@ const (
 // REQUIRES: the caller appends the real Count field afterwards, and n is at least minPadding.
 func appendPadding(b []byte, n int) []byte {
 	for n > 0 {
-		size := min(n, maxVarintFieldBytes)
-		if n-size == 1 {
-			size--
+		fieldBytes := min(n, maxVarintFieldBytes)
+		if n-fieldBytes == 1 {
+			fieldBytes--
 		}
-		// Append size bytes of padding as one Count field: a one-byte tag, and a varint of size-1 bytes.
-		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(size-2)))
-		n -= size
+		// Append one Count field of length fieldBytes. The tag takes one byte, and the varint takes the rest.
+		b = protowire.AppendVarint(append(b, rangeCount), 1<<(7*(fieldBytes-2)))
+		n -= fieldBytes
 	}
 	return b
 }

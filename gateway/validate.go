@@ -86,11 +86,10 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks the size of r, and validates each of its operations separately. r may have up to maxOps
-// comparisons, and up to maxOps operations in each branch.
+// checkTxnOps checks the size of r, and validates each of its operations separately. maxOps limits the number of
+// comparisons, and the number of operations in each branch.
 //
-// opsLeft counts down the comparisons and operations that are still allowed in the whole transaction, including nested
-// transactions.
+// *opsLeft is the remaining budget of comparisons and operations. All nested transactions share this budget.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

@@ -19,8 +19,7 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// fewChanges is the number of changes that is enough for a newly opened page. With that many, the page stops
-	// looking for older changes.
+	// A newly opened page stops looking for older changes once it has found fewChanges of them.
 	fewChanges = 50
 	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads. Each later
 	// batch is twice as large as the one before.
@@ -122,7 +121,8 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
-			if older.Next <= closed || older.Cut { // These revisions have more changes than fit in one HTTP response.
+			// Stop if the batch [s.from, s.to] has more changes than fit in one HTTP response.
+			if older.Next <= closed || older.Cut {
 				if s.to == closed {
 					answer = older
 				} else {

@@ -18,7 +18,8 @@ func (t *TLS) Expiration() (first time.Time, shown bool) {
 	return first, shown
 }
 
-// expirationOf returns the earliest expiry in pair's certificate chain, or the zero time.
+// expirationOf returns the earliest expiry in the key pair's certificate chain. It returns the zero time if pair is
+// nil.
 func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first time.Time) {
 	if pair == nil {
 		return first

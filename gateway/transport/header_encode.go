@@ -28,7 +28,7 @@ type encoder struct {
 	// literalsOnly is set if the client's HPACK dynamic table is smaller than the default. The encoder then does not
 	// use that table.
 	literalsOnly bool
-	// announceSize is set if the next block must announce a table size of zero.
+	// announceSize is set if the next header block must tell the client that the HPACK dynamic table has size zero.
 	announceSize bool
 }
 
@@ -201,15 +201,15 @@ const detailsField = "grpc-status-details-bin"
 // maxText limits the message of a gRPC status, in bytes before percent-encoding.
 const maxText = 4 << 10
 
-// appendStatus appends a status, using at most room bytes for its text and details. The text is truncated to
-// fit. The details are omitted if they do not fit.
-func appendStatus(b []byte, st *status.Status, room int) []byte {
+// appendStatus appends a status, using at most maxBytes for its text and details. The text is truncated to fit. The
+// details are omitted if they do not fit.
+func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 	b = appendField(b, "grpc-status", strconv.Itoa(int(st.Code())))
-	text := encodeMessage(st.Message(), room)
+	text := encodeMessage(st.Message(), maxBytes)
 	b = appendField(b, "grpc-message", text)
-	room -= len(text) + len(detailsField) + entryOverhead
+	maxBytes -= len(text) + len(detailsField) + entryOverhead
 	if p := st.Proto(); len(p.GetDetails()) > 0 {
-		if details, err := proto.Marshal(p); err == nil && base64.RawStdEncoding.EncodedLen(len(details)) <= room {
+		if details, err := proto.Marshal(p); err == nil && base64.RawStdEncoding.EncodedLen(len(details)) <= maxBytes {
 			b = appendField(b, detailsField, base64.RawStdEncoding.EncodeToString(details))
 		}
 	}

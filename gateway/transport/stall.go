@@ -43,9 +43,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes, up to maxCharge. It returns 0 if a memory [budget] already
-// counts these bytes. Streaming calls and LongMessages have no budget, so resetStalledLocked limits the sum of their
-// unread bytes instead.
+// unbudgetedBytesLocked returns the call's queued bytes that no memory [budget] counts, up to maxCharge. Streaming
+// calls and LongMessages have such bytes. resetStalledLocked limits their sum on each connection.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0

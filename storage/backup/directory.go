@@ -62,9 +62,10 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. It may still exist, so report it anyway if it is a manifest
-			// or the REPOSITORY file. If a manifest were omitted, Prune would delete that backup's files. If REPOSITORY
-			// were omitted, a writer would overwrite it.
+			// Stat cannot find the listed file, but the file may still exist. Two kinds of files are passed to fn
+			// anyway, because omitting them is dangerous:
+			//   - a manifest: Prune would delete its backup's files
+			//   - the REPOSITORY file: a writer would overwrite it
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}
@@ -194,8 +195,8 @@ func (d *directory) Clean(context.Context) error {
 			return err
 		}
 	}
-	// A killed writer may have renamed a file without syncing its directory. Sync now, because the next
-	// backup may reuse the file.
+	// Sync the directories of the backup files. A killed writer may have left a file whose rename is not durable yet,
+	// and the next backup may reuse that file.
 	dirs, err := d.fs.List(d.path(filesName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -228,7 +229,7 @@ func (*directory) LocksExpire() bool { return false }
 // flocks holds the open files that are locked with flock.
 type flocks []*os.File
 
-// take locks the file at path, and adds it to l.
+// take opens and locks the file at path. It adds the open file to l.
 func (l *flocks) take(path string, exclusive bool) error {
 	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
 	if exclusive {

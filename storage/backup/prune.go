@@ -76,7 +76,8 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	return p, r.writeError(r.store.Clean(ctx))
 }
 
-// listAndLock reads the catalog and lists the stored files, and then locks the repository for a Prune.
+// listAndLock lists the stored files, reads the catalog, and then locks the repository for a Prune. It returns ErrInUse
+// if a backup was added or removed in the meantime.
 func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[string]int64, lock Lock, err error) {
 	before, err := r.IDs(ctx)
 	if err == nil {
@@ -117,11 +118,11 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// An unreadable manifest might still be intact: it could need another encryption key or a newer release. Its
-		// backup's time is unknown, so Prune cannot tell whether a time-based rule would keep the backup. Continue only
-		// if both conditions hold:
+		// Refuse to prune if the rule might keep a backup whose manifest is unreadable. That backup may be valid, and
+		// only need another encryption key or a newer release. Its time is unknown, so pruning is safe only if both
+		// conditions hold:
 		//   - The rule only keeps the newest rule.Last backups.
-		//   - At least rule.Last intact backups are newer than the unreadable one.
+		//   - At least rule.Last readable backups are newer than the unreadable one.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -141,16 +142,16 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the [Segment] files that Prune may remove. The map comes from [Retention.keeps], and is true
-// for the ID of each backup whose later segments must stay.
-func (c *Catalog) unneededSegments(kept map[string]bool) []Segment {
-	// A restore replays only segments that are newer than its backup. So the segments of a [Line] with no backups left
-	// (c.orphans) are never needed: any future backup will be newer than all of them.
+// unneededSegments returns the [Segment] files that Prune may remove. needsSegments[id] is true if the segments that
+// follow backup id must stay (see [Retention.keeps]).
+func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
+	// Orphaned segments have no backup left in their [Line]. A future backup cannot use them either, because a restore
+	// replays only segments that are newer than its backup.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup on top of which a restore may still replay segments (files of changes). Segments older
-		// than this backup are not needed.
-		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return kept[m.ID] })
+		// Find the oldest backup that still needs its segments (files of changes). Segments older than this backup can
+		// be removed.
+		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return needsSegments[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {
 				unneeded = append(unneeded, s)

@@ -24,8 +24,7 @@ type applier struct {
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
 	// newer configuration.
 	conf *raftpb.ConfState
-	// entries is scratch space. It lists the entries that are being applied, without the skipped ones (see
-	// [appliedEntry]).
+	// entries is scratch space. It lists the entries of the current batch that take effect (see [appliedEntry]).
 	entries []appliedEntry
 	// failed is set once a task has failed. No later task may run.
 	failed bool
@@ -163,7 +162,7 @@ func (a *applier) do(t task) error {
 const maxBatchBytes = 16 << 20
 
 // applySome applies as many entries as fit in one batch, and answers their callers. It returns the number of entries
-// applied. If no entries remain, it also passes response to raft.
+// applied. If it applies all entries, it also passes the given response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("cannot apply entry %d out of order: the last applied entry is %d", first, before)
@@ -207,9 +206,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from a.flight, the queue of entries in flight, only after their effects are readable. A
-	// request that changed nothing is answered as soon as the entries before it have left a.flight. Its answer may show
-	// the effects of those entries, so the client's next read must see them too.
+	// Remove the entries from the in-flight queue only now that their effects are readable. The removal can release the
+	// answer to a later request that changed nothing. That answer may show these effects, so the client's next read
+	// must see them too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

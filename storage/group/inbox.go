@@ -33,14 +33,13 @@ type appliedNote struct {
 	// response is the message that tells raft that its committed entries are applied. If applying these entries takes
 	// several batches, only the last batch's note has a response.
 	response *raftpb.Message
-	// epoch is the epoch in which this member proposed the applied entries. It refers only to the entries counted in
-	// appliedNote.own.
+	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
 	epoch uint64
 	// own counts the batch's entries that this member proposed. An entry counts only if it was still in the
 	// [inflightQueue] when it was applied.
 	own int
-	// evaluated is like appliedNote.own, but counts only the entries that came from this member's evaluator. An entry
-	// that was split into pieces counts once, in the batch that applies its last piece.
+	// evaluated counts the batch's entries that this member's evaluator produced. They are a subset of the entries in
+	// appliedNote.own. An entry that was split into pieces counts once, in the batch that applies its last piece.
 	evaluated int
 	// calls holds the callbacks of the applied entries that this member proposed. The group's loop runs them if
 	// appliedNote.epoch is still the current epoch.
@@ -48,8 +47,8 @@ type appliedNote struct {
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
 	// sequencer's epoch. After it, the group drops entries of earlier epochs.
 	fence uint64
-	// completed is the ID of the group's last completed multi-group change, as of the batch's last fence entry. It is 0
-	// if the batch has no fence.
+	// completed is the ID of the last multi-group change that the group completed before the fence (see
+	// appliedNote.fence). It is 0 if the batch has no fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -133,7 +132,7 @@ func (in *inbox) apply(a appliedNote) error {
 	// requests. A report is urgent only if it covers one of these:
 	//   - a fence, the entry that starts a sequencer's epoch
 	//   - an entry with a callback
-	//   - a piece of an entry that was split because of its size, except the last piece
+	//   - a non-final piece of a large, split entry
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

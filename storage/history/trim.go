@@ -48,15 +48,16 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits updates tableForgotten to match the configured limits, which may have changed since the history was last
-// opened. For each [class] of keys, that table holds the time before which versions may be missing.
+// changeLimits records in tableForgotten how far back the history is complete under the configured limits. These limits
+// may have changed since the history was last opened.
 func (st *Store) changeLimits() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// These keys have just got limits of their own. Until now they were in the default class ("").
+			// This class of keys is new: the operator has just given a resource its own limits. Start from the time of
+			// the default class (""), to which the resource belonged before.
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -116,10 +117,10 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes old versions from the history, one ten-minute [slot] at a time. If a slot needs only a partial deletion,
-// trim stops and returns a [cut] that describes the deletion. The caller must carry it out.
+// trim deletes old versions from the history, one ten-minute [slot] at a time. If deleting part of a large slot is
+// enough, trim stops and returns that part as a [cut] for the caller to delete.
 //
-// If skipCut is set, trim widens the first partial deletion to the whole slot, and continues.
+// The caller sets skipCut after a cut has failed. trim then deletes the first such slot whole, and continues.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
@@ -181,9 +182,9 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten applies the size limit maxBytes to one [class] of keys. The history stores versions in ten-minute slots, and
-// firstKept[class] is the oldest slot to keep. shorten advances firstKept[class] until the remaining versions fit. It
-// may keep the oldest slot only in part, and then returns a [cut] that describes the part to delete.
+// shorten applies the size limit maxBytes to one [class] of keys. It advances firstKept[class], the oldest time slot to
+// keep, until the remaining versions fit. If deleting part of a large slot is enough, shorten keeps that slot and
+// returns the part to delete as a [cut].
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -221,8 +222,8 @@ func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the expired versions in the given time slots. firstKept has one element for each [class] of keys: the
-// oldest slot in which the versions of those keys are kept.
+// forget deletes the expired versions in the given time slots. For the keys of [class] i, every slot before
+// firstKept[i] has expired.
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -270,7 +271,7 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 }
 
 // noteMissing records that the history may be incomplete before the given time. It also deletes the [Usage] statistics
-// of the time slot s, up to revision rev. Both steps apply only to a [class] of keys for which match(class) is true.
+// of the time slot s, up to revision rev. The match function selects the affected keys by their [class].
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -306,8 +307,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. It skips a resource if
-// match returns false for the resource's [class]. A class is a set of keys with the same retention and size limit.
+// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. The match function selects
+// the affected resources by their [class].
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -338,8 +339,8 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 // trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes the versions
 // of all keys, oldest first, one [slot] (a ten-minute period) at a time.
 //
-// If only part of a slot needs to go, trimAll stops and returns that part as a [cut] for the caller to delete. See
-// [Store.trim] for skipCut.
+// If deleting part of a large slot is enough, trimAll stops and returns that part as a [cut] for the caller to delete.
+// If skipCut is set, the first slot is deleted whole in any case.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {

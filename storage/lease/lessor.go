@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond is the rate to which etcd spreads out lease expiries after a leader change. etcd can
-	// revoke 1000 leases per second, so this rate leaves room for leases that expire normally.
+	// defaultMaxExpiriesPerSecond limits the rate of lease expiries after a leader change. The value is etcd's. etcd
+	// can revoke 1000 leases per second, so 750 leaves room for leases that expire normally.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -115,7 +115,7 @@ type lease struct {
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
-	// revoking is set once [Lessor.Expired] has handed the lease to its caller for revocation.
+	// revoking is set once [Lessor.Expired] has returned the lease as due for revocation.
 	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
@@ -214,21 +214,21 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary, on which leases expire, and restarts the countdown of every lease. A lease
-// gets the time that it had left at its last checkpoint, or its full TTL if it has no checkpoint. Promote adds
-// extension to that time. If leases would then expire faster than MaxExpiriesPerSecond, Promote delays some of them
-// further.
+// Promote makes this member the primary, on which leases expire. It restarts the countdown of every lease:
+//   - The countdown starts from the time left at the last checkpoint, or from the full TTL if there is no checkpoint.
+//   - The given extension is added.
+//   - Some leases get more time, so that at most MaxExpiriesPerSecond expire in one second.
 //
-// REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be
-// applied after Promote.
+// REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be applied after
+// Promote.
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	le.promoteLocked(extension)
 }
 
-// Pause stops or resumes the expiry of all leases. Any member may call it. On resuming, the primary (the core group's
-// leader) restarts the countdown of every lease, as [Lessor.Promote] does.
+// Pause suspends the expiry of all leases (on=true), or resumes it (on=false). Any member may call Pause. When expiry
+// resumes, the primary (the core group's leader) restarts the countdown of every lease, as [Lessor.Promote] does.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -236,9 +236,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Extend the leases when expiry resumes, but not when it is paused. At the start of a pause, the revocation of an
-	// expired lease can still be in flight. Extending that lease would let a client renew it, and the revocation would
-	// then delete it anyway.
+	// Extend the leases only at the end of a pause. At its start, an expired lease may still have a revocation in
+	// flight. If that lease were extended, a client could renew it successfully and then lose it to the revocation.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}
@@ -257,8 +256,7 @@ func (le *Lessor) promoteLocked(extension time.Duration) {
 	items := make([]*lease, len(all))
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {
-			// Limit the rate of expiries: a lease expires at least one second after the lease at index i-rate. This
-			// delay keeps the slice sorted.
+			// Limit the rate of expiries: all[i] expires at least one second after all[i-rate]. The slice stays sorted.
 			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
 		}
 		items[i] = all[i].lease

@@ -23,8 +23,9 @@ type handover struct {
 	seq     *sequencerLink
 }
 
-// beforeStop transfers the leadership of all groups before this member stops. Otherwise the groups would wait for an
-// election timeout, and requests in flight would have an unknown outcome.
+// beforeStop transfers the leadership of the groups that this member leads, before the member stops. Without the
+// transfer, these groups would have no leader for an election timeout. Requests in flight would also have an unknown
+// outcome.
 func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
@@ -52,10 +53,11 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 		err := ho.transferCoreLeadership(ctx, to)
 		switch {
 		case errors.Is(err, ErrUnhealthy):
-			to = ho.successor(ctx) // The chosen successor has stopped, too.
+			// The chosen successor is disconnected or stopping, or there is no quorum. Choose again.
+			to = ho.successor(ctx)
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// This warning excludes ErrTimeout, which means that a third member has become the leader.
+			// ErrTimeout needs no warning: it means that a third member has become the leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -157,7 +159,7 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	defer cancel()
 	var told sync.WaitGroup
 	for _, id := range ids {
-		// A member that runs an older release replies at once, with an error.
+		// Ignore errors. For example, a member of an older release does not know this call, and refuses it at once.
 		told.Go(func() { _, _ = ho.network.peers.Call(ctx, id, methodLeaving, nil) })
 	}
 	told.Wait()

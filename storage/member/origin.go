@@ -21,8 +21,8 @@ import (
 // The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
 const originName = "ORIGIN"
 
-// An origin describes the initial state of a cluster. Each member stores a copy. A member that first ran under an older
-// release has the zero value, which matches any origin.
+// An origin describes the initial state of a cluster. Each member stores a copy. The copy is the zero value if the
+// member first ran under an older release. The zero value matches any origin.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -30,7 +30,7 @@ type origin struct {
 	Source string `json:"source,omitempty"`
 }
 
-// emptyOrigin describes the initial state of a cluster that started empty, rather than from a backup or snapshot.
+// emptyOrigin returns the [origin] of a cluster that started without data.
 func emptyOrigin() origin {
 	return origin{Revision: mvcc.FirstRevision, Source: "an empty data directory"}
 }

@@ -73,7 +73,7 @@ func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	return orContext(ctx, err)
 }
 
-// orContext returns ctx.Err() if the end of ctx caused err. Otherwise it returns err.
+// orContext returns ctx.Err() if ctx is done and err is gRPC's Canceled or DeadlineExceeded. Otherwise it returns err.
 func orContext(ctx context.Context, err error) error {
 	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded) {
 		return ctx.Err()

@@ -32,9 +32,9 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It restores the finalizers and the
 // [assignedFields] from the object's old version, except those that the control plane or a controller had set.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore a field such as nodeName or clusterIP only if managedFields shows that a client chose its value. In a
-	// pod, the field manager must be a tool that people run, such as kubectl. In a Service, any field manager counts,
-	// because the control plane assigns values without recording a manager.
+	// Restore a field such as nodeName or clusterIP only if managedFields shows that a client chose its value:
+	//   - A pod's field is restored if one of its managers is a tool that people run, such as kubectl.
+	//   - A Service's field is restored if it has any manager. Values that the control plane assigns have none.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -49,8 +49,8 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes from the manifest m the annotations whose field managers are all controllers.
-// These annotations describe the deleted object, not the one that m recreates.
+// dropControllerAnnotations removes an annotation from the manifest m if only controllers manage it. Such annotations
+// describe the deleted object, not the one that m recreates.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
