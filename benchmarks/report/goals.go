@@ -23,9 +23,10 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against names the table row that holds the baseline for the ratio. The baseline is then the same server's result
-	// in that row. If Against is empty, the baseline is the result of the run's baseline server (record.File.Last) in
-	// Goal.Row.
+	// Against selects the baseline by which the measurement is divided:
+	//   - If it names a table row, the baseline is the same server's result in that row.
+	//   - If it is empty, the baseline is another server's result in the goal's own row. record.File.Last names that
+	//     server.
 	Against string
 }
 
@@ -35,7 +36,7 @@ const (
 	ourCluster = "four-groups"
 )
 
-// single lists the benchmark modes that run their workloads against a single member.
+// single is the list of the benchmark modes that measure a single member.
 var single = []string{"full", "quick"}
 
 // Goals lists all goals. Columns and rows have the same names as in the tables of results.

@@ -104,8 +104,8 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Compact up to half a tick early, because ticks jitter. If the last compaction ran on a late tick, slightly less
-	// than r.interval has passed when the next one is due. Without the slack, that compaction would wait an extra tick.
+	// Allow a compaction up to half a tick early. Ticks jitter, so the tick on which it is due can come slightly before
+	// r.interval has passed. Without the slack, the compaction would wait for an extra tick.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

@@ -60,9 +60,9 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Drop the managedFields entries that predate the cutoff computed above. They come from earlier writes, because a
-	// write updates the timestamp of its manager's entry. Keep entries without a timestamp, because a write to the
-	// scale subresource sets none.
+	// Drop the managedFields entries whose timestamps are too old for this write. A write updates the timestamp of its
+	// manager's entry. The exception is a write to the scale subresource, which sets no timestamp. So keep the entries
+	// that have none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -84,8 +84,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
 		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// No managedFields entry has a new timestamp. This happens if two writes fall in the same second. In that case,
-	// find the manager that owns the changed fields: a manager becomes the owner of each field that it changes.
+	// No managedFields entry has a new timestamp, which happens if two writes fall in the same second. A manager
+	// becomes the owner of each field that it changes. So look for the owner of the changed fields instead.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil

@@ -39,7 +39,7 @@ type sender struct {
 	submitted int64
 	// flushed counts the bytes that were written.
 	flushed int64
-	// lastDataEnd is the output offset at which the last DATA frame ends.
+	// lastDataEnd is the offset in the connection's outgoing byte stream at which the last DATA frame ends.
 	lastDataEnd int64
 	// lastDataAt is the value of Server.ticks when the last DATA frame was added to the output.
 	lastDataAt uint32
@@ -52,8 +52,8 @@ type sender struct {
 	// probePending is set while the server delays the ack of a windowProbe ping. grpc-go clients send these pings to
 	// size their flow-control windows.
 	probePending bool
-	// probeAckEnd is the offset in the connection's output just past the latest ack of a windowProbe ping, which
-	// grpc-go clients send to size their flow-control windows.
+	// probeAckEnd is the offset in the outgoing byte stream at which the last ack of a windowProbe ping ends. grpc-go
+	// clients send these pings to size their flow-control windows.
 	probeAckEnd int64
 	corks       corks
 
@@ -65,8 +65,9 @@ type sender struct {
 	maxFrame int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line holds the calls that take turns to send, in order. Each has queued data and an open stream window.
-	line list.List // of *Call
+	// line is the round-robin queue of calls that wait to send. Each element is a *Call with queued data and an open
+	// stream window.
+	line list.List
 	// queued is the total size of all calls' queues.
 	queued int
 
@@ -222,7 +223,7 @@ func (c *conn) flushSoon() {
 // layer such as TLS wraps the socket, flush may block on a small write, and hands a large write to a new goroutine.
 func (c *conn) flush() { c.write(false) }
 
-// flushAll is like flush, but blocks if the client does not read.
+// flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.
 func (c *conn) flushAll() { c.write(true) }
 
 // flushAsync is like flush, but never blocks.

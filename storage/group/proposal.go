@@ -75,9 +75,9 @@ func (p *Proposal) Size() int { return p.size }
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp records that the caller has stopped waiting. A proposal does not finish just because its context ends,
-// so a caller that uses a listener must call GiveUp itself. The listener may still receive the proposal later.
+// GiveUp records that the caller has stopped waiting. The listener may still receive the proposal later.
 //
+// A caller that uses a listener must call GiveUp itself, because the end of the context does not finish the proposal.
 // If the context ends before the request is evaluated, the request has no effect.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 

@@ -104,8 +104,8 @@ func (d *Dir) Close() error {
 	if d.history != nil {
 		_ = d.history.Close() // Nothing was written, so the error does not matter.
 	}
-	// Ignore the errors of Close, because nothing was written. Errors can occur: if a read has found damaged data,
-	// Pebble's Close reports leaked iterators.
+	// Pebble's Close reports leaked iterators if a read has found damaged data. Ignore all errors of Close, because
+	// nothing was written.
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}
@@ -131,15 +131,16 @@ type Group struct {
 	Revision, Compacted int64
 	// Begun is set if anything was ever written to the group's raft log.
 	Begun bool
-	// The log holds the entries [First, Last], and may be empty.
+	// First and Last are the indexes of the raft log's first and last entries. The log may have no entries.
 	First, Last uint64
 	// LastTerm is the term of the log's last entry.
 	LastTerm uint64
 	// Term, Vote and Commit are raft's hard state.
 	Term, Vote, Commit uint64
-	// Bytes is the size of the stored versions. Disk is the size of all rows on disk.
+	// Bytes is the total size of the stored versions of keys.
 	Bytes int64
-	Disk  uint64
+	// Disk is the size of all rows on disk.
+	Disk uint64
 	// Replicas is raft's configuration.
 	Replicas group.Replicas
 	Records  []mvcc.RecordTable
@@ -223,11 +224,10 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that have not applied their part of a multi-group change, although another
-// group has applied its own part. The missing part might not be in the group's log either.
+// Incomplete returns the names of the groups that lag behind in a multi-group change. Such a group has not applied its
+// part of the change, although another group has. The part may even be missing from the lagging group's log.
 //
-// NB: the core group stores only the latest multi-group change, so Incomplete might not detect a missing part of an
-// earlier one.
+// NB: Incomplete can overlook earlier multi-group changes, because the core group stores only the latest one.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()

@@ -10,9 +10,11 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// As soon as one version is deleted, reads below the long revision must be refused. The store refuses reads below the
-// scrubbed revision, so the first step already records the long revision as scrubbed. A crash can then leave that
-// revision only partly scrubbed. The first scrub after Open therefore starts one revision earlier.
+// The first step already records the long revision as scrubbed. This makes the store refuse reads at earlier revisions,
+// which would miss the deleted versions.
+//
+// After a crash, the recorded revision may therefore be only partly scrubbed. So the first scrub after Open starts one
+// revision earlier.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -37,9 +39,9 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs a single revision, from+1, that has too many changes for one [scrubRound]. It deletes the compacted
-// versions that these changes replaced. It returns early if the store ingests a snapshot in the meantime.
-func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
+// scrubLong scrubs the revision after fromRev, which has too many changes for one [scrubRound]. It deletes the older
+// versions of the changed keys. It returns early if the store ingests a snapshot in the meantime.
+func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	// Make two passes over the obsolete versions. The first pass hands them to s.keeper, which saves them. The second
 	// pass has a nil [Keeper], and deletes them. So no version is deleted before s.keeper has received all of them.
 	keepers := []Keeper{s.keeper, nil}
@@ -47,9 +49,9 @@ func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func()
 		keepers = keepers[1:]
 	}
 	for _, k := range keepers {
-		next := s.group.revsKey(nil, Revision{Main: from})
+		next := s.group.revsKey(nil, Revision{Main: fromRev})
 		for len(next) > 0 {
-			r := scrubRound{store: s, keeper: k, from: from, to: from + 1}
+			r := scrubRound{store: s, keeper: k, from: fromRev, to: fromRev + 1}
 			if next, err = r.preparePart(next, roundSteps*stepRows); err != nil {
 				return false, err
 			}
@@ -73,11 +75,11 @@ func (s *Store) scrubLong(from, ingestsAtStart int64, stepRows int, pause func()
 	return true, nil
 }
 
-// preparePart reads up to limit changes from the revision index, and finds the older versions that they replaced. first
-// is the index key at which to start. next is the key at which to continue, or nil at the end.
-func (r *scrubRound) preparePart(first []byte, limit int) (next []byte, err error) {
+// preparePart reads up to limit changes from the revision index, starting at startKey. It also finds the older versions
+// that these changes replaced. It returns the index key at which to continue, or nil at the end.
+func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err error) {
 	s := r.store
-	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: first, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
+	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: startKey, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
 	if err != nil {
 		return nil, fmt.Errorf("mvcc: cannot read the revision index to delete compacted versions: %w", err)
 	}
@@ -120,8 +122,7 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 // stepOfLong runs one step of scrubLong. It takes a few changes from r.changes, and deletes the versions that they made
 // obsolete. It returns false if a raft snapshot has been ingested since the scrub started.
 //
-// If r.keeper is set, scrubLong is in its first pass, which only hands the versions to the [Keeper]. stepOfLong then
-// clears r.changes and deletes nothing.
+// If r.keeper is set, the step deletes nothing, and only clears r.changes.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -130,6 +131,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
+		// This is the first pass of scrubLong, which only hands the versions to the [Keeper].
 		r.changes = nil
 		return true, nil
 	}
@@ -151,8 +153,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Mark revision r.to as only partly scrubbed. Store.Scrubbed is about to return r.to, but some of the versions
-		// that r.to replaced still have to be deleted.
+		// The commit below records the long revision as scrubbed, although some of its obsolete versions remain. So
+		// mark it as only partly scrubbed.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -33,8 +33,8 @@ type walk struct {
 type storeWalk struct {
 	store *Store
 	revs  *engine.Iterator
-	// data iterates over the data table ('k'), and sees the same state of the database as revs. It is opened on first
-	// use.
+	// data iterates over the stored versions of keys. It is opened on first use, and shares the read view of
+	// storeWalk.revs.
 	data *engine.Iterator
 	// sortKey is the encoded revision at the iterator's position. It is nil once the iterator is exhausted.
 	sortKey []byte
@@ -96,17 +96,17 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// The bulk delete d has not written all its tombstones yet. Number the missing tombstones consecutively,
-		// starting after the sub-revision of the last written one.
+		// Add the tombstones that the bulk delete has not written yet. The walk gives them consecutive sub-revisions,
+		// starting after the last written tombstone.
 		//
-		// NB: the tombstones may get higher sub-revisions when they are written, because this numbering skips the keys
-		// before span. The order of the walk is the same either way.
+		// NB: the sub-revisions that are written later can be higher. They also count the deleted keys that sort before
+		// the requested span, which the walk skips. The order of the changes is the same either way.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
 }
 
-// next moves to the next revision. It returns false at the end, or after setting err.
+// next advances the walk to the next change. It returns false at the end or on an error, which it stores in w.err.
 func (w *walk) next() bool {
 	if w.steps++; w.steps%stepsPerCheck == 0 {
 		runtime.Gosched() // Long iterations are not urgent, so let other goroutines run.
@@ -174,8 +174,7 @@ func (w *walk) moveBulk(s *storeWalk) {
 // rewind restarts the iteration at the first change.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
-// data returns an iterator over the versions in one store: the store that holds the change at the walk's current
-// position.
+// data returns an iterator over the versions in the store that holds the walk's current change.
 func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
@@ -198,8 +197,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the encoded version (the 'k' row) that the current change wrote. The result is empty for a deletion,
-// and is valid until the next call of any method of w.
+// record returns the encoded version that the current change wrote. The result is empty for a deletion. It is valid
+// until the next method call on the walk.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil
@@ -212,8 +211,8 @@ func (w *walk) record() ([]byte, error) {
 	return recordAt(data, w.seekBuf, w.key, w.rev)
 }
 
-// live reports whether the current change is a put, and is still the newest version of its key at revision main.
-func (w *walk) live(main int64) (bool, error) {
+// live reports whether the current change is a put that is still the newest version of its key at mainRev.
+func (w *walk) live(mainRev int64) (bool, error) {
 	if w.cur.keys != nil {
 		return false, nil
 	}
@@ -221,7 +220,7 @@ func (w *walk) live(main int64) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	w.seekBuf = w.cur.store.group.dataSeek(w.seekBuf[:0], w.key, main)
+	w.seekBuf = w.cur.store.group.dataSeek(w.seekBuf[:0], w.key, mainRev)
 	if !data.SeekPrefixGE(w.seekBuf) {
 		return false, data.Error()
 	}
@@ -233,7 +232,7 @@ func (w *walk) live(main int64) (bool, error) {
 	if at != w.rev || lv.Len() == 0 {
 		return false, nil
 	}
-	deleted, err := w.cur.bulk.deletes(w.key, at.Main, main, func() (int64, error) {
+	deleted, err := w.cur.bulk.deletes(w.key, at.Main, mainRev, func() (int64, error) {
 		rec, err := data.ValueAndErr()
 		if err != nil {
 			return 0, err

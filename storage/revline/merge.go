@@ -19,7 +19,7 @@ type merge struct {
 	// maxBytes limits the total size of the queued events. The revision with the most bytes does not count against the
 	// limit, so a revision of any size can be published.
 	maxBytes int
-	// last holds the revision of the most recently added event, and the size of that revision's events so far.
+	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
 	last heldRevision
 	// largest is the queued revision whose events take the most bytes. It is reset when those events leave the queues,
 	// so it can be an underestimate.
@@ -120,18 +120,19 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// resetLargestUpTo forgets which queued revision has the most bytes (m.largest), if that revision is at or below the
-// given one. Call it after removing all events up to the given revision from the queues.
-func (m *merge) resetLargestUpTo(revision int64) {
-	if m.largest.revision <= revision {
+// resetLargestUpTo clears m.largest if its events have left the queues.
+//
+// REQUIRES: all events at or below removedRev have been removed from the queues.
+func (m *merge) resetLargestUpTo(removedRev int64) {
+	if m.largest.revision <= removedRev {
 		m.largest = heldRevision{}
 	}
 }
 
-// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The revision with
-// the most bytes does not count against the limit.
+// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The events of the
+// largest revision (m.largest) do not count against the limit.
 //
-// The caller should first take the events that are ready to be published, because enforceLimit drops them too.
+// NB: even events that are ready to be published are dropped, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
@@ -150,7 +151,8 @@ func (m *merge) enforceLimit() (dropped bool) {
 	return true
 }
 
-// publication is one update for the [Sink]. It carries the next events, up to publication.revision.
+// publication is one update for the [Sink]. It carries the events since the previous publication, and the revision that
+// the sink advances to.
 type publication struct {
 	events []*mvccpb.Event
 	// bulk holds the spans of the revision's bulk deletes.
@@ -181,21 +183,21 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take removes and returns the events with revisions up to closed. If missingRev is not 0, the events up to missingRev
-// are unavailable.
-func (m *merge) take(closed int64) (events []*mvccpb.Event, missingRev int64) {
+// take removes and returns the events at or below closedRev. If missingRev is not 0, the events up to missingRev are
+// unavailable.
+func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
-		missingRev = min(m.missingRev, closed)
-		if m.missingRev <= closed {
+		missingRev = min(m.missingRev, closedRev)
+		if m.missingRev <= closedRev {
 			m.missingRev = 0
 		}
 	}
 	// In the usual case only one group has events, and all of them are at or below the closed revision. The loop
 	// then takes these events in one iteration, without copying them.
 	for {
-		q, end := m.next(closed)
+		q, end := m.next(closedRev)
 		if q == nil {
-			m.resetLargestUpTo(closed)
+			m.resetLargestUpTo(closedRev)
 			return events, missingRev
 		}
 		n := q.upTo(end)
@@ -246,27 +248,27 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue that holds the oldest event, or nil if no event is at or below the closed revision. The caller
-// may take that queue's events up to, but not including, position end. These events are at or below the closed
-// revision, and are older than every event in the other queues.
-func (m *merge) next(closed int64) (oldest *eventQueue, end eventPosition) {
-	// Find the queue with the oldest event. Also lower the end position to the oldest event of the other queues, if
-	// that event is at or below the closed revision.
-	end = eventPosition{closed + 1, 0}
+// next returns the queue that holds the oldest event, or nil if no event is at or below the closed revision.
+//
+// The caller may take that queue's events that sort before endPos. These events are at or below the closed revision,
+// and are older than every event in the other queues.
+func (m *merge) next(closed int64) (oldest *eventQueue, endPos eventPosition) {
+	// endPos starts just past the closed revision. The loop lowers it to the head of each queue that is not selected.
+	endPos = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]
 		if len(q.events) == 0 {
 			continue
 		}
 		switch first := q.at(0); {
-		case oldest == nil && first.less(end):
+		case oldest == nil && first.less(endPos):
 			oldest = q
 		case oldest == nil:
 		case first.less(oldest.at(0)):
-			end, oldest = oldest.at(0), q
-		case first.less(end):
-			end = first
+			endPos, oldest = oldest.at(0), q
+		case first.less(endPos):
+			endPos = first
 		}
 	}
-	return oldest, end
+	return oldest, endPos
 }

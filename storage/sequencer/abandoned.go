@@ -82,9 +82,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's log has no committed entries at or after index s.FirstAbandoned[0]. If another group has a completion for
-	// such an index, then core's log lacks the decision that was committed there. The earlier checks can miss this,
-	// because the uncommitted entry at that index may have the same effects as the committed one.
+	// A completion proves that a decision was committed at a certain index of core's log. If this member's entry at
+	// that index is abandoned, then its log lacks the real decision. Comparing effects cannot always detect this case,
+	// because the abandoned entry may have the same effects as the real decision.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -112,8 +112,8 @@ type survey struct {
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts maps a multi-group change and a group to the change's effects on that group. It covers only the entries of
-	// core's log that are not known to be committed.
+	// parts holds the effects of multi-group changes, with one element for each change and group. It covers only the
+	// entries of core's log that are not known to be committed.
 	parts map[partID]loggedPart
 }
 
@@ -183,7 +183,7 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed is the ID of the last multi-group change whose completion precedes this entry in the group's log.
+	// completed is the ID of the last multi-group change that the group's log completes before this entry.
 	completed uint64
 	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
 	// change ([group.KindDecision]) has revisions in several groups.
@@ -192,8 +192,8 @@ type loggedWrite struct {
 	revisions []int64
 }
 
-// readLog adds the unapplied entries of r's raft log to the survey. It returns the entries that create revisions and
-// might be uncommitted. The result omits completions, because core has already committed their multi-group changes.
+// readLog adds the unapplied entries of a replica's raft log to the survey. It returns the writes that are not known to
+// be committed. It never returns a completion, because core has already committed that multi-group change.
 //
 // REQUIRES: core's log is read first.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
@@ -245,37 +245,37 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether the member's replicas prove that the log entry w was never committed
+// isAbandoned reports whether the member's replicas prove that the candidate entry was never committed
 // (docs/protocol.md, 8).
-func (s *survey) isAbandoned(ctx context.Context, w loggedWrite) (bool, error) {
-	highest := w.revisions[len(w.revisions)-1]
+func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
+	highest := cand.revisions[len(cand.revisions)-1]
 	// A new epoch completes all committed multi-group changes before it writes, and its writes get higher revisions. So
-	// entry w was not committed if a newer epoch has logged one of these:
-	//   - A write with a revision at or below w's highest revision.
-	//   - A write in another group that w changes, with no completion of w before it in that group's log.
+	// the first write of a newer epoch proves that the candidate was not committed, in either of two cases:
+	//   - The write's first revision is not above all of the candidate's revisions.
+	//   - The candidate is a multi-group change with a part in the write's group, but that group logged the write
+	//     without completing the part first.
 	for _, first := range s.firstWrites {
-		_, isPart := w.byGroup[first.group]
-		isUncompleted := isPart && first.group != w.group && first.completed < w.index
-		if first.epoch > w.epoch && (first.revisions[0] <= highest || isUncompleted) {
+		_, isPart := cand.byGroup[first.group]
+		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
+		if first.epoch > cand.epoch && (first.revisions[0] <= highest || isUncompleted) {
 			return true, nil
 		}
 	}
-	// A group applies revisions in increasing order. Suppose that the log entry w precedes its group's part of the last
-	// multi-group change that core has applied. Then w can have been committed only if all of w's revisions are lower
-	// than the revisions of that part.
-	if due := s.decision[w.group]; w.completed < s.decisionID && len(due) > 0 && due[0] <= highest {
+	// Compare the candidate with the last multi-group change that core has applied. If a group logged the candidate
+	// before completing that change, it would apply the candidate first. A group applies revisions in increasing order.
+	// So a committed candidate must have lower revisions than the group's part of the change.
+	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
-	// No two committed changes share a revision. So if a different, committed multi-group change has one of entry w's
-	// revisions, w was not committed. Skip a change whose ID is w's index in the core group's log: w is that same
-	// change.
-	for _, revision := range w.revisions {
-		if id, decided := s.decidedBy[revision]; decided && (w.group != mvcc.CoreGroup || id != w.index) {
+	// No two committed changes share a revision. So the candidate was not committed if a committed multi-group change
+	// has one of its revisions. The exception is a candidate that is itself the decision of that change.
+	for _, revision := range cand.revisions {
+		if id, decided := s.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
 			return true, nil
 		}
 	}
 	for _, r := range s.replicas {
-		if conflicts, err := w.conflictsWith(ctx, r.Store); conflicts || err != nil {
+		if conflicts, err := cand.conflictsWith(ctx, r.Store); conflicts || err != nil {
 			return conflicts, err
 		}
 	}
@@ -305,8 +305,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	return false, nil
 }
 
-// revisionsByGroup returns the revisions that a multi-group change creates in each group other than core. encoded holds
-// the change's effects on those groups, as stored in a [group.KindDecision] entry.
+// revisionsByGroup returns the revisions that a multi-group change creates in each group other than core. Its argument
+// is the encoded effects on those groups, as stored in a [group.KindDecision] entry.
 func revisionsByGroup(encoded []byte) (map[mvcc.GroupID][]int64, error) {
 	effects, err := decodeEffects(encoded)
 	if err != nil {

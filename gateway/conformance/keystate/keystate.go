@@ -64,14 +64,14 @@ func Brief(value string) string {
 // Everything selects all keys when it is used as both the start key and the end of a range.
 const Everything = "\x00"
 
-// Covers reports whether the range from key to end contains k. An empty end selects only key.
-func Covers(key, end, k string) bool {
-	switch end {
+// Covers reports whether k is in [rangeStart, rangeEnd). As in etcd, an empty rangeEnd selects only rangeStart.
+func Covers(rangeStart, rangeEnd, k string) bool {
+	switch rangeEnd {
 	case "":
-		return k == key
+		return k == rangeStart
 	case Everything:
-		return k >= key
+		return k >= rangeStart
 	default:
-		return key <= k && k < end
+		return rangeStart <= k && k < rangeEnd
 	}
 }

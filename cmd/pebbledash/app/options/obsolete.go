@@ -22,7 +22,7 @@ type obsoleteFlag struct {
 	gate string
 	// reason explains why the flag has no replacement. Messages append it after a colon.
 	reason string
-	// needsValue is set if the flag requires a value. This field is used only for flags that no other flag replaces.
+	// needsValue is set if the flag requires a value. It is ignored if the flag has a successor.
 	needsValue bool
 	// allowedValues lists the accepted values, starting with etcd's default. If it is nil, any value is accepted.
 	allowedValues []string
@@ -93,7 +93,7 @@ var obsoleteFlags = []obsoleteFlag{
 
 // ObsoleteOptions are the values of obsoleteFlags.
 type ObsoleteOptions struct {
-	// fs contains all flags, including the current ones. It is nil until AddFlags is called.
+	// fs contains all of the server's flags, not only the obsolete ones. It is nil until AddFlags is called.
 	fs       *pflag.FlagSet
 	warnings []string
 	errs     []error
@@ -136,8 +136,8 @@ func (f *obsoleteFlag) effect() string {
 }
 
 // Complete copies the value of each obsolete flag to the flag that replaces it. If both flags were given, the obsolete
-// flag wins. etcd 3.6 refuses that combination. Pebbledash accepts it, to stay compatible with its own earlier release
-// c6eac26.
+// flag wins. Unlike etcd 3.6, Pebbledash accepts that combination, because an earlier Pebbledash release (commit
+// c6eac26) accepted it.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return
