@@ -13,25 +13,25 @@ import (
 const maxComparisons = 3
 
 // corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
-// Only the leader compares. See Config.CorruptCheckTime.
+// The comparison runs only on the leader of the core group. See Config.CorruptCheckTime.
 type corruptionMonitor struct{ *serviceBase }
 
-// run periodically compares the members' data until ctx ends. The last argument is the store's compacted revision when
-// the server started.
-func (m corruptionMonitor) run(ctx context.Context, compacted int64) {
+// run periodically compares the members' data until ctx ends. checkedRev is the store's compacted revision at startup.
+// Only a later compaction triggers a comparison.
+func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()
 	compactions, stopCompactions := m.tickEvery(m.cfg.CompactHashCheckTime)
 	defer stopCompactions()
 	// attempts counts the comparisons since the compacted revision last changed.
-	attempts, lastSeen := 0, compacted
+	attempts, lastSeen := 0, checkedRev
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-always:
 		case <-compactions:
-			if m.store.Compacted() == compacted {
+			if m.store.Compacted() == checkedRev {
 				continue
 			}
 		}
@@ -42,7 +42,7 @@ func (m corruptionMonitor) run(ctx context.Context, compacted int64) {
 			attempts, lastSeen = 0, now
 		}
 		if attempts++; m.compareMembers(ctx) || attempts >= maxComparisons {
-			compacted = lastSeen
+			checkedRev = lastSeen
 		}
 	}
 }

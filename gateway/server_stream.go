@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is how many election timeouts this member may be without a leader before it ends the open streams
-// that require one. Open streams get this grace period because restarting them is costly. New calls that require a
-// leader are refused at once.
+// leaderlessTimeouts is the grace period, in election timeouts, for open streams that require a leader. These streams
+// end if this member has no leader for longer. They get a grace period because restarting them is costly. New calls
+// that require a leader are refused at once.
 const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. It keeps the call's state in a heap-allocated [serverStream]

@@ -177,8 +177,8 @@ func (c *changes) check() error {
 
 	// Visit the puts in key order, and check whether a delete from another top-level operation covers the put's key.
 	// Among the deletes that start at or before that key, only two matter:
-	//   - farthest: the delete whose range ends last.
-	//   - runnerUp: the same, but ignoring all deletes from the top-level operation that contains farthest.
+	//   - farthest is the delete that ends last.
+	//   - runnerUp is the delete that ends last outside farthest's top-level operation.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -201,8 +201,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// A put conflicts only with the deletes of other top-level operations. Of those that start at or before
-		// put.key, it is enough to check the one that ends last.
+		// Only a delete from another top-level operation can conflict with the put. Pick the one that ends last, among
+		// the deletes that start at or before put.key.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

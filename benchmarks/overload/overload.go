@@ -147,7 +147,8 @@ type client struct {
 	report Report
 }
 
-// countResponse adds a response to the counters. It returns err, unless err is a refusal because of overload.
+// countResponse adds a response to the counters. It returns nil if the server refused the request because of overload,
+// and err otherwise.
 func (c *client) countResponse(err error, began time.Time) error {
 	counts := !began.Before(c.from) && began.Before(c.to)
 	switch {

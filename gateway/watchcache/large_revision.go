@@ -10,8 +10,8 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
 
-// fillLargeDelivery fills d for a revision whose events do not fit in memory (w.large). It sets d.Large and adds no
-// events. The caller of Next reads them with [Stream.ReadLarge].
+// fillLargeDelivery fills d for a revision whose events do not fit in memory (w.large). It sets d.Large instead of
+// adding the events. The caller of Next must fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
@@ -22,7 +22,7 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 // ReadLarge reads a revision that is too large for memory (d.Large is set). It calls fn with the events, in order and
 // in chunks. fn may keep the events but not the slice. If fn returns an error, ReadLarge stops and returns that error.
 //
-// If the revision is already compacted, ReadLarge removes the watcher and returns the compacted revision.
+// If a compaction has removed d.Revision, ReadLarge removes the watcher and returns the revision of that compaction.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
 		s.hub.sent.Add(int64(len(events)))

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the bytes and the buffers of one raw system call. The limits are needed
-// because a raw call holds on to its processor (the Go scheduler's P) and delays the garbage collector.
+// shortBytes and shortParts are the most bytes and the most buffers that are passed to syscall.RawSyscall. A raw system
+// call must be short, because it keeps its processor (the Go scheduler's P) and delays the garbage collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector must learn that this write happens before the peer's read. syscall.Write reports that
-		// ordering, but unix.Writev does not. So first call syscall.Write with no data.
+		// The race detector must learn that this write happens before the peer's read. syscall.Write tells the detector
+		// so, but unix.Writev does not. So first call syscall.Write with no data.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb classifies a write request to kube-apiserver by the effect that it may have had on its object. The values
-// [Remove] and [Finalize] are specific to this package: Kubernetes has no such verbs.
+// Verb is the kind of a write request to kube-apiserver. [Remove] and [Finalize] are not Kubernetes verbs. This package
+// adds them for requests that are known to have removed their object.
 type Verb string
 
 // The values of Verb. They are part of the file format.

@@ -128,8 +128,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all restorable ranges (spans) that s overlaps. A [Segment] can overlap several spans, because a backup
-		// taken during the segment sorts before the segment, and may have started a new span.
+		// Merge all restorable ranges (spans) that s overlaps. A [Segment] can overlap several spans: a backup with a
+		// revision inside the segment is visited first, and may have started a new span.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -165,16 +165,17 @@ type Hole struct {
 	Bridged bool
 }
 
-// HoleAfter returns the [Hole], a range of missing revisions, that follows span. It returns nil if there is none. span
-// must be one of l's spans.
+// HoleAfter returns the range of missing revisions that follows the given span, or nil if there is none.
+//
+// REQUIRES: l.Spans returned the span.
 func (l *Line) HoleAfter(span Span) *Hole {
 	h, segments := &Hole{From: span.To}, l.Segments
 	upTo := func(rev int64) int {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that end at or after the next backup's revision. Prune removes the segments that precede
-		// a backup, so a gap just before that backup may be intentional.
+		// Look for a hole only among the segments that end before the next backup's revision. Prune removes the
+		// segments that precede a backup. So a gap before a segment that reaches the backup may be intentional.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

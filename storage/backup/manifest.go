@@ -31,9 +31,10 @@ type Manifest struct {
 	Format int `json:"format"`
 	// ID names the backup. IDs sort in the order in which the backups were added.
 	ID string `json:"id"`
-	// Time is when the backup was added, by the writer's clock.
+	// Time is when the backup was added, by the clock of the process that wrote it to the repository.
 	Time time.Time `json:"time"`
-	// ClusterID, MemberID, Member and Version describe the member that sent the backup.
+	// The next four fields describe the member that sent the backup: its cluster's ID, its own ID, its name and its
+	// Pebbledash version.
 	ClusterID string `json:"cluster_id"`
 	MemberID  string `json:"member_id"`
 	Member    string `json:"member"`
@@ -130,8 +131,8 @@ type File struct {
 	// Generation is the ID of the backup that was newest when this file was written, or firstGeneration if there was
 	// none. It is "" if the repository is a directory.
 	//
-	// In a bucket, Generation is part of the file's name. [Repository.Prune] keeps the files of the newest generation,
-	// because a backup in progress may use them.
+	// In a bucket, Generation is part of the file's name. [Repository.Prune] can thus recognize the files that were
+	// written after the newest backup. It keeps them, because a backup in progress may use them.
 	Generation string `json:"generation,omitempty"`
 }
 

@@ -27,8 +27,8 @@
 //
 // If rows are expensive to produce in order, the caller may give Plan only their number and size ([Writer.Reserve]).
 // Plan then reserves pages for the worst case. The pages that stay unused are placed after all buckets, as overflow
-// pages of the last bucket's root page. They need no entry in a free list, because bbolt frees them when it rewrites
-// that root page.
+// pages of the last bucket's root page. bbolt frees these overflow pages when it rewrites that root page, so the free
+// list can stay empty.
 //
 //	... | reserved bucket | later buckets, ending with the last one's root | unused pages | bucket names
 //

@@ -37,8 +37,8 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion is a generous upper bound on S2's compression ratio. Even in the best case, S2 needs five bytes to
-	// encode about 1<<24 bytes. Compressed data that declares a higher ratio is damaged.
+	// maxExpansion is a generous upper bound on S2's compression ratio. Compressed data that declares a higher ratio is
+	// damaged. S2's real ratio is lower: it needs at least five bytes to encode about 1<<24 bytes.
 	maxExpansion = 1 << 24
 )
 
@@ -114,8 +114,8 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		// Take each sample from a different byte of its 8-byte word than the previous sample. In an array of integers,
-		// a fixed offset would always hit the same byte of each integer.
+		// Vary the sample's offset within its 8-byte word. In an array of integers, a fixed offset would always hit the
+		// same byte of each integer.
 		counts[data[i*step&^7+i%8]]++
 	}
 	// The loop below sums the squared count of each byte value. For random bytes, that sum averages the following
@@ -128,8 +128,8 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress decodes S2 data. It has no size limit: if it rejected a committed entry, the member would fail on that
-// entry again at every restart.
+// decompress decodes S2 data. There is deliberately no size limit: a member that rejected a committed entry would fail
+// again at every restart.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {

@@ -17,11 +17,11 @@ import (
 const (
 	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
 	defaultPieceBytes = 1 << 20
-	// An entry is split into several raft entries only if it is larger than wholePieces*Config.PieceBytes. Few requests
-	// are that large.
+	// wholePieces is the size above which an entry is split, as a multiple of Config.PieceBytes. Few requests are that
+	// large.
 	wholePieces = 4
-	// maxFedBytes limits the total size of the pieces of split entries that are proposed but not yet applied. These
-	// pieces occupy the disk and the network, and so delay other groups.
+	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
+	// disk and the network, and so delay other groups.
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
 	// in memory until the request is applied.
@@ -86,8 +86,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It has no size limit, because the entry is already committed: if it
-// were rejected, the member would fail on it again at every restart.
+// joinPieces reassembles an entry from its pieces. There is deliberately no size limit, because the entry is already
+// committed. A member that rejected it would fail again at every restart.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// read is a request to confirm that this replica is still the group's leader. Several reads can share one ReadIndex
+// A read is a request to confirm that this replica is still the group's leader. Several reads can share one ReadIndex
 // request to raft.
 type read struct{ answer func(error) }
 
@@ -20,7 +20,7 @@ func (r *read) finish(g *Group, err error) {
 // the queue.
 type readQueue struct {
 	waiting []*read
-	// asked holds the reads that wait for the current round of heartbeats to confirm the leadership.
+	// asked holds the reads that the current round of heartbeats will confirm.
 	asked []*read
 	// number identifies the current round of heartbeats, which confirms leadership for a batch of reads.
 	number uint64
@@ -45,8 +45,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// If a ReadIndex request is still unanswered, repeat it with the same q.number and for the same reads. A late
-	// answer to the first attempt then still confirms those reads. Otherwise make a new request for the waiting reads.
+	// Begin a new ReadIndex request for the waiting reads, unless one is still unanswered. An unanswered request is
+	// repeated with the same number and reads, so that a late answer to the first attempt still counts.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -17,24 +17,23 @@ import (
 // writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a revision, and
 // deletes only the slot's versions that were overwritten or deleted by that revision or an earlier one.
 
-// isLarge reports whether deleting a whole [slot] (ten minutes of history) of n bytes would lose too much. limit is the
-// size limit of the history, or of one [class] of keys.
-func isLarge(n, limit int64) bool { return n > limit/4 }
+// isLarge reports whether a [slot], ten minutes of history, is too large to delete whole. slotBytes is the slot's size.
+// maxBytes is the size limit of the history, or of one [class] of keys.
+func isLarge(slotBytes, maxBytes int64) bool { return slotBytes > maxBytes/4 }
 
-// cutTarget returns the size to which a [cut] shrinks the history after it has exceeded limit. A cut deletes part of a
-// time slot and rewrites the remaining versions, which is expensive. So the target is well below limit, to make cuts
-// rare.
-func cutTarget(limit int64) int64 { return limit - limit/4 }
+// cutTarget returns the size to which a [cut] shrinks a history that has grown beyond maxBytes. A cut is expensive,
+// because it deletes part of a time slot and rewrites the remaining versions. So the target is well below maxBytes, to
+// make cuts rare.
+func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 
 // cut describes the deletion of the oldest versions in a [slot], a ten-minute period of the history. It is used for a
 // slot that is too large to delete whole.
 type cut struct {
 	slot slot
-	// class selects the versions to delete by their [class], a set of keys with the same limits. -1 selects all
-	// classes.
+	// class restricts the cut to one [class], a set of keys with the same limits. It is -1 if the cut applies to all
+	// keys.
 	class int
-	// keep is the approximate size on disk, in bytes, to which the deletion shrinks the selected versions. The fields
-	// slot and class select these versions by time and by key.
+	// keep is about how many bytes on disk should remain of the versions in this slot and class.
 	keep int64
 }
 
@@ -112,8 +111,9 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that a [cut], the partial deletion of a time slot, leaves the history incomplete. Versions that were
+// noteCut records that the history is incomplete because of c, a partial deletion of a time slot. Versions that were
 // replaced at or before rev may be missing.
+//
 // REQUIRES: revTime is at or after the time of rev.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
@@ -175,7 +175,7 @@ type replacedRow struct {
 	replacedBy int64
 }
 
-// userKey returns the client's key: the engine key without its [slot] prefix and version suffix.
+// userKey returns the row's key as clients see it. It strips the [slot] prefix and the version suffix from r.key.
 func (r *replacedRow) userKey() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
@@ -206,9 +206,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do. findReplacing reads the member's state, so it must finish before forEachRow
-		// returns. st.do does not guarantee that: if the history's database fails, st.do can return while its callback
-		// still runs.
+		// Call findReplacing outside st.do. If the history's database fails, st.do can return while its callback still
+		// runs. findReplacing would then read the member's state after forEachRow has returned, which is not allowed.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -227,8 +226,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows reads up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at which to
-// continue, or nil if no versions remain. In the returned rows, the field replacedBy is set only for tombstones.
+// rows returns up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at
+// which to continue, or nil if no versions remain. It sets the field replacedBy only for tombstones.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -304,8 +303,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Clocks can go back, so an earlier revision may have a later time. Scan the recorded times from somewhat
-		// before last.Time.
+		// Clocks can go back, so an earlier revision may have a later time than last.Time. To find it, also scan the
+		// timestamps of the preceding period, whose length is the constant slack.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -333,8 +332,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 // the version. The bucket width doubles when there are more than maxBuckets buckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions, including those that are in no bucket. A version is in no bucket if the
-	// revision that replaced it is unknown.
+	// total is the size of all versions. Unlike the histogram, it includes the versions whose replacing revision is
+	// unknown.
 	total int64
 	// maxRev is the greatest revision in the histogram.
 	maxRev int64

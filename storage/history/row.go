@@ -43,8 +43,8 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the position in the database at which the given key's versions begin, within the ten-minute
-// period s. The position sorts before all of these versions, and after the period's versions of smaller keys.
+// versionsKey returns the Pebble key to seek to for the given key's versions in the ten-minute period s. The result
+// sorts immediately before these versions.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

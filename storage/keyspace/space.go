@@ -215,7 +215,7 @@ func (s *Space) Changes(
 	return mvcc.Changes(ctx, stores, span, from, to, fn)
 }
 
-// OpenChanges pins a view of all changes of a main revision. It returns mvcc.ErrCompacted if the revision is
+// OpenChanges opens a read view of all changes that were made at revision rev. It returns mvcc.ErrCompacted if rev is
 // compacted.
 func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	v, err := mvcc.OpenChanges(s.all, rev, rev)

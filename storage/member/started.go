@@ -30,8 +30,11 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the member has run before but has neither a log nor a state, or if restored data is
-// missing. Both arguments describe the core group: its applied position, and whether it has a raft log.
+// CheckNotLost returns an error if the data directory has lost data. It detects two cases:
+//   - The member has run before, but has neither a log nor a state.
+//   - The directory was restored, but the restored data is missing.
+//
+// The caller passes the core group's applied position, and whether that group has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

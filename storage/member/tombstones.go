@@ -20,8 +20,8 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the tombstones that bulk deletes have deferred. Ordinary reads and writes do not wait for these
-// tombstones. Compactions, snapshots, backups and reads of a key's past versions do.
+// loop writes the outstanding tombstones of bulk deletes. Compactions, snapshots, backups and reads of a key's past
+// versions wait for these tombstones. Ordinary reads and writes do not wait.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {
@@ -62,7 +62,7 @@ func (be *backend) logMismatch(r *replica, err error) error {
 	return nil
 }
 
-// finishDeletes writes the tombstones that bulk deletes up to revision rev have not written yet, in all groups.
+// finishDeletes writes the outstanding tombstones of every bulk delete at or below revision rev, in all groups.
 func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	for _, r := range be.replicas {
 		for {

@@ -41,9 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Wait twice as long as the dialing side before closing a silent connection. A member that was paused can then
-		// still receive the answers to its calls. This does not delay recovery: when the member dials again, the new
-		// connection replaces the dead one at once.
+		// Wait twice as long as the dialing member before closing a silent connection. If the dialing member was only
+		// paused, it can then still receive the answers to its calls. The longer wait does not delay recovery, because
+		// a new connection from that member replaces the dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -150,7 +150,7 @@ func rawConn(ctx context.Context) net.Conn {
 }
 
 // admit reads a stream's handshake message, and reports whether the member may connect. If not, admit sends the
-// refusal. It returns an error if the stream breaks or that message is malformed.
+// refusal. It returns an error if the stream breaks or the handshake message is malformed.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.Dial.Timeout)
@@ -389,8 +389,9 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
+		// The first of the remaining answers did not fit in the send queue. A later one may still fit.
 		if i > 0 && s.out.push(r, false) == nil {
-			continue // pushAll stopped at the first answer that did not fit in the queue, but this later answer fits.
+			continue
 		}
 		if r.kind == recordFailure {
 			s.cut() // Not even an error fits in the queue, so close the connection. The caller gets ErrUnknown.

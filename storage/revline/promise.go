@@ -55,11 +55,11 @@ func (l *Line) AddPromise(p Promise) {
 	})
 }
 
-// closedByPromisesLocked returns the highest [Promise.Closed] among the usable promises, or 0 if there is none. A
-// promise is usable once this member has applied each group's log up to the index in [Promise.Indexes]. The member then
-// has every change up to the promised revision.
+// closedByPromisesLocked returns the highest [Promise.Closed] among the usable promises, or 0 if there is none. It
+// drops the promises for revisions at or below the result.
 //
-// It also drops the promises for revisions at or below the result.
+// A promise is usable once this member has applied each group's log up to the index in [Promise.Indexes]. The member
+// then has every change up to the promised revision.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

@@ -7,11 +7,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// warnOfAliases warns if a flag names a resource by its singular or short name, such as "secret" or "deploy".
-// Such a name is valid, but matches none of Kubernetes' keys. list is the flag's value, and its elements have
-// the form resource#value.
-func (c *CompletedConfig) warnOfAliases(flag, list string) {
-	for element := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ';' }) {
+// warnOfAliases warns if a flag names a resource by its singular or short name, such as "secret" or "deploy". The flag
+// accepts such a name, but no Kubernetes key matches it. flagValue is a list of elements of the form resource#value.
+func (c *CompletedConfig) warnOfAliases(flag, flagValue string) {
+	for element := range strings.FieldsFuncSeq(flagValue, func(r rune) bool { return r == ',' || r == ';' }) {
 		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")
 		if !ok || strings.Contains(name, "/") {
 			continue
