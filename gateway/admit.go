@@ -16,9 +16,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// admitter applies admission control (see [2] in doc.go) to calls that have their own goroutine. Unary calls use
-// admitter.admit. RangeStream uses admitter.admitStream, because a streaming call's request is not known until its
-// handler runs.
+// admitter applies admission control (package admission) to calls that have their own goroutine.
+//
+// Unary calls go through [admitter.admit]. A streaming call's request is not known until its handler runs, so
+// RangeStream goes through [admitter.admitStream] instead.
 type admitter struct {
 	// limiter is nil if there are no limits.
 	limiter   *admission.Limiter
@@ -68,7 +69,8 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// serveList runs handler for an admitted list request. It takes ownership of v, which holds the request's seats.
+// serveList calls the handler of an admitted list request. It takes over the request's seats, so the caller must not
+// release them.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -141,7 +143,7 @@ func (a *admitter) serveLongList(
 // admission seat, need this permission. They share half of the CPUs (see [admission.Visit.AcquireProcessor]).
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set until the list request acquires a share of the CPU, and again after it releases that share.
+	// noProcessor is set while the list request holds no share of the CPU.
 	noProcessor bool
 }
 
@@ -154,8 +156,8 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits until the list request may use a CPU. It does nothing if the request already has this permission, or
-// takes only one admission seat and so needs none.
+// acquire waits until the list request holds a share of the CPU. It returns at once if the request already holds one. A
+// list that takes only one admission seat needs no share, and never waits.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil

@@ -93,9 +93,10 @@ type listWriter struct {
 	// chunk is the current buffer, taken from the pool. The slice b is the filled part of chunk.
 	chunk *[]byte
 	b     []byte
-	// aliases holds the values that were not copied into b. flush inserts them into the output.
+	// aliases holds the large values that were not copied into the chunk. [listWriter.flush] inserts them into the
+	// output.
 	aliases []alias
-	// bytesLeft is the number of bytes of the response that flush has not added to w.out yet.
+	// bytesLeft is the number of response bytes that are not yet in w.out.
 	bytesLeft int
 }
 

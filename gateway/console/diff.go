@@ -195,25 +195,24 @@ func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 	}
 }
 
-// addDiffering appends the removed lines a and the added lines b to the page, either side by side or one block after
-// the other.
-func (p *diffPage) addDiffering(a, b []string, i, j int) {
+// addDiffering appends removed and added lines to the page, either side by side or one block after the other.
+func (p *diffPage) addDiffering(oldLines, newLines []string, i, j int) {
 	if !p.Columns {
-		for n, text := range a {
+		for n, text := range oldLines {
 			p.Lines = append(p.Lines, line{Kind: removed, Before: strings.TrimSuffix(text, "\n"), BeforeLine: i + n + 1})
 		}
-		for n, text := range b {
+		for n, text := range newLines {
 			p.Lines = append(p.Lines, line{Kind: added, After: strings.TrimSuffix(text, "\n"), AfterLine: j + n + 1})
 		}
 		return
 	}
-	for n := range max(len(a), len(b)) {
+	for n := range max(len(oldLines), len(newLines)) {
 		var l line
-		if n < len(a) {
-			l.Before, l.BeforeLine, l.BeforeClass = strings.TrimSuffix(a[n], "\n"), i+n+1, removed
+		if n < len(oldLines) {
+			l.Before, l.BeforeLine, l.BeforeClass = strings.TrimSuffix(oldLines[n], "\n"), i+n+1, removed
 		}
-		if n < len(b) {
-			l.After, l.AfterLine, l.AfterClass = strings.TrimSuffix(b[n], "\n"), j+n+1, added
+		if n < len(newLines) {
+			l.After, l.AfterLine, l.AfterClass = strings.TrimSuffix(newLines[n], "\n"), j+n+1, added
 		}
 		p.Lines = append(p.Lines, l)
 	}

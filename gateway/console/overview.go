@@ -15,10 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// jsonHandler returns a handler that sends the result of fill as JSON.
-func (c *console) jsonHandler(fill func(*console, *http.Request) (any, error)) http.Handler {
+// jsonHandler returns a handler that sends the result of getData as JSON.
+func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		data, err := fill(c, r)
+		data, err := getData(c, r)
 		if err != nil {
 			http.Error(w, err.Error(), codeOf(err))
 			return

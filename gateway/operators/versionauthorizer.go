@@ -28,7 +28,7 @@ type versionAuthorizer struct {
 	prefix route.Prefix
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
 	kube authorizer.Authorizer
-	// resources holds Kubernetes' built-in resources, indexed by their paths below the prefix.
+	// resources holds Kubernetes' built-in resources, indexed by their storage paths below --etcd-prefix.
 	resources map[string]schema.GroupResource
 }
 
@@ -95,8 +95,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// List the widest scope first, such as "all Pods" before "the Pods in one namespace". Authorization decisions are
-	// cached, so one permission for the widest scope saves the checks for most objects.
+	// Put the widest scope first: "all Pods" comes before "the Pods in one namespace". Authorization decisions are
+	// cached, so if the user may read the widest scope, most objects need no further check.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -113,9 +113,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	return all
 }
 
-// maxReviews limits the number of SubjectAccessReviews that are sent to kube-apiserver for one page of a list. The
-// limit is needed because the reviews are sent one at a time, and meanwhile the request holds one of the few slots for
-// reading the history.
+// maxReviews limits the SubjectAccessReviews that are sent to kube-apiserver for one page of a list. The reviews are
+// sent one at a time. Meanwhile, the request occupies one of the few slots for reading the history.
 const maxReviews = 2000
 
 // A kubeUser represents a user of kube-apiserver for the duration of one request.

@@ -153,9 +153,9 @@ func (q Query) String() string {
 	return strings.Join(terms, " ")
 }
 
-// quote quotes a term if it contains a space, a character that must be escaped, or any character in special.
-func quote(term, special string) string {
-	if quoted := strconv.Quote(term); len(quoted) != len(term)+2 || strings.ContainsAny(term, " "+special) {
+// quote quotes a term if it contains a space, a character that must be escaped, or one of specialChars.
+func quote(term, specialChars string) string {
+	if quoted := strconv.Quote(term); len(quoted) != len(term)+2 || strings.ContainsAny(term, " "+specialChars) {
 		return quoted
 	}
 	return term

@@ -36,7 +36,7 @@ func (s *Call) Len() int { return len(s.body) - messagePrefix }
 // REQUIRES: the call is unanswered, and the batch handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
-// ErrTimeLimit reports that a call has outlasted the time limit given to OnEnd.
+// ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
 // OnEnd registers a callback that runs at most once, on the first of these events:
@@ -60,7 +60,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // OnEnd has set a new time limit since the old limit expired, so ignore the expiry.
+		return // Ignore the expiry of an old time limit. OnEnd has already set a new one.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil

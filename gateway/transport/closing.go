@@ -23,7 +23,7 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// waitStart is when the timeout of the current closing step began to run, as a value of Server.ticks.
+	// waitStart is the start of the current closing step's timeout, in units of Server.ticks.
 	waitStart uint32
 }
 

@@ -44,10 +44,12 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the given members by a hash of the keys that exist at c.Revision, and returns c with the outcome
-// added. If c already shows that a member differs from the majority, c is returned unchanged. The last argument is the
-// timeout for the members' answers.
-func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64, limit time.Duration) (Comparison, error) {
+// compareLive compares the given members by a hash of the keys that exist at c.Revision. It waits for their answers
+// until the timeout, and returns the updated comparison. It does nothing if c already shows that a member differs from
+// the majority.
+func (cp *comparer) compareLive(
+	ctx context.Context, c Comparison, ids []uint64, timeout time.Duration,
+) (Comparison, error) {
 	if len(c.Different) > 0 && !c.IsTie() || len(ids) == 0 {
 		return c, nil
 	}
@@ -57,7 +59,7 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
-	answers, err := cp.askLive(ctx, ids, c.Revision, limit)
+	answers, err := cp.askLive(ctx, ids, c.Revision, timeout)
 	if err != nil || len(answers) == 0 {
 		return c, err
 	}
@@ -81,8 +83,8 @@ func (cp *comparer) compareLive(ctx context.Context, c Comparison, ids []uint64,
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// Comparing the live keys has not broken the tie between the members' checksums. Either a member did not
-		// answer, or none of the tied members was outvoted in this second comparison.
+		// The checksums are still tied. Either a member did not answer, or the comparison of live keys outvoted none of
+		// the tied members.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

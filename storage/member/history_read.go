@@ -53,8 +53,8 @@ type VersionsHead struct {
 	Since int64
 	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
-	// Partly is true if the history does not cover some of the keys. The versions of those keys reach back only
-	// to the last compaction.
+	// Partly is true if some of the requested keys have no history. The versions of those keys reach back only to the
+	// last compaction.
 	Partly bool
 	// NotKept names the resources that may lack versions because the history is turned off for them (see
 	// history.Store.NotKept). It is set only if From is below the compacted revision.
@@ -85,12 +85,14 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions reads the versions that r selects. It calls begin once, and then calls emit for each version, ordered by key
-// and then from oldest to newest. emit may retain its argument.
+// Versions reads the requested versions. It calls onHead once, and then onVersion for each version. The versions are
+// ordered by key, and then from oldest to newest. onVersion may retain its argument.
 //
 // The versions include deletions after r.From. They also include compacted versions that the history still has.
-func (m *Member) Versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
-	return m.history.versions(ctx, r, begin, emit)
+func (m *Member) Versions(
+	ctx context.Context, r *VersionsRequest, onHead func(*VersionsHead) error, onVersion func(*PastVersion) error,
+) error {
+	return m.history.versions(ctx, r, onHead, onVersion)
 }
 
 func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin func(*VersionsHead) error, emit func(*PastVersion) error) error {
@@ -100,8 +102,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, delay the begin callback until the first page of versions has been read (see [window]). If the
-	// history store drops versions during that read, the callback's VersionsHead can then account for them.
+	// For a single key, read the first page of versions before reporting the VersionsHead. The history may drop old
+	// versions during that read, and the VersionsHead then shows how far back the history still reaches.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -297,8 +299,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes versions from w that wrongly appear to be current at revision w.head.From. This happens if the
-// history lacks a range of revisions (a gap), and a key was deleted during that gap.
+// hideStale removes stale versions from w. A stale version looks current at revision w.head.From, although its key was
+// deleted earlier. The deletion is missing because it falls into a gap in the history.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -309,8 +311,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. The
 				// history is complete after w.head.From, so look up the key's first version after that revision:
 				//
-				//   - If there is none, drop v. v is known to have been replaced or deleted. The history has no record
-				//     of that change, so it happened during the gap.
+				//   - If there is none, drop v. Only replaced or deleted versions enter the history, so the key must
+				//     have changed during the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{

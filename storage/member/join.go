@@ -33,8 +33,8 @@ type joinRequest byte
 const (
 	// knownMembers asks for the members that the callee knows.
 	knownMembers joinRequest = iota
-	// currentMembers asks a member to fetch the member list from the sequencer. The asked member's own list may be too
-	// old to include the joining member.
+	// currentMembers asks for the sequencer's member list. The callee's own list may be too old to include the joining
+	// member.
 	currentMembers
 )
 
@@ -51,8 +51,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
-		// Do not wait long for the sequencer. If the joining member is the cluster's second one, the quorum may depend
-		// on it. There is then no sequencer until it has joined.
+		// Do not wait long for the sequencer. When a second member joins a cluster, the quorum may need that member. In
+		// that case there is no sequencer until the join is complete.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.LinearizableMembers(ctx); err == nil {
@@ -81,8 +81,8 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. If twice the dial timeout
-// is longer, askFirst uses that instead. The dial timeout grows with the election timeout.
+// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. askFirst raises it to twice
+// the dial timeout, which grows with the election timeout.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
@@ -201,9 +201,8 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls concurrently for their member lists. It returns the first answer that includes this member,
-// which is identified by its peer URLs, selfURLs. If no answer includes it, askFirst returns the last answer. If
-// selfURLs is empty, any answer will do.
+// askFirst asks all urls concurrently for their member lists. It returns the first answer that lists a member with one
+// of selfURLs, or the last answer if none does. If selfURLs is empty, it returns the first answer.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
@@ -233,8 +232,8 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest,
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// This answer does not list the joining member, perhaps because its sender has just started. Wait for a
-			// better answer, and return this one only if none arrives.
+			// The answer does not list the joining member, perhaps because the sender has just started. Keep the answer
+			// as a fallback, and wait for the other members.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

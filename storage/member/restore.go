@@ -125,8 +125,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
 		return Restored{}, err
 	}
-	// Create the VERSION file last, as for a new member. At its first start, the member creates the raft logs for the
-	// restored state.
+	// Create the VERSION file last, as for a new member. The raft logs are not created until the member first starts.
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Restored{}, fmt.Errorf("member: %w", err)
 	}
@@ -166,11 +165,11 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// A broken symbolic link looks like a missing directory, so the cleanup of a failed restore would remove it. Refuse
-	// such a link. It is listed in its parent directory, but Stat fails on it.
+	// Refuse a broken symbolic link. Such a link looks like a missing directory, so the cleanup after a failed restore
+	// would remove it. A link is broken if its parent directory lists it but Stat fails.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		// Call Stat again: the listed name may be a directory that another process has just created, and not a broken
-		// link.
+		// Call Stat again before reporting a broken link. Another process may have just created a directory of this
+		// name.
 		if _, err := fsys.Stat(top); err != nil {
 			return nil, errBrokenLink(top)
 		}

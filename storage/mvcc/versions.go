@@ -31,8 +31,8 @@ var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its to
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or a copy
 // of it.
 //
-// A [BulkDelete] writes its tombstones in the background. If db still lacks such tombstones for span, at or below
-// revision upTo, VersionsIn returns ErrNoTombstones without calling fn.
+// VersionsIn needs all tombstones in span up to revision upTo, but a [BulkDelete] writes its tombstones in the
+// background. If any are still missing from db, VersionsIn returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -82,9 +82,10 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim iterates over the keys in span that have a stored version, and lets fn skip ahead. It calls fn with the
-// first such key. fn returns the key to seek to, and Skim calls fn again with the first key at or after that
-// position. The key passed to fn is valid only during the call.
+// Skim iterates over the keys in span that have a stored version, and lets the callback skip ahead. The callback
+// receives a key, and returns a seek position. Skim continues with the first key at or after that position.
+//
+// The key is valid only during the callback.
 func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())

@@ -14,7 +14,7 @@ import (
 // A View can be read repeatedly, but not concurrently. Until it is closed, it pins files on disk but no memtables.
 type View struct {
 	walk walk
-	// core iterates over the rows of the core group, whose store is the first in walk.stores.
+	// core is an iterator over the core group's store, which is walk.stores[0].
 	core *engine.Iterator
 	// Revision is the view's revision. Invariant: Scrubbed <= Compacted <= Revision.
 	Revision int64
@@ -34,8 +34,10 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView waits for the memtables to be flushed, and then pins a view of the stores at rev. If rev is already
-// compacted, it returns ErrCompacted. compactedRev must return the revision below which reads are refused.
+// NewView waits for the memtables to be flushed, and then pins a view of the stores at rev. It returns ErrCompacted if
+// rev is already compacted.
+//
+// The callback compactedRev must return the current compacted revision, below which reads are refused.
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
@@ -100,8 +102,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 			v.Scrubbed = scrubbed
 		}
 		// Scrub may have deleted compacted versions just before the view was opened. Raise v.Compacted, so that the
-		// view does not claim to have these versions. NB: the compacted and scrubbed revisions must be read after the
-		// view is opened. Values that were read earlier could be too low.
+		// view does not claim to have these versions.
+		//
+		// NB: read the compacted and scrubbed revisions only after the view is open, or they could be too low.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -144,8 +147,8 @@ func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
 
-// set fills v with the version of key at rev. rec is the version's encoded metadata and value (its 'k' row), and is
-// empty for a tombstone.
+// set decodes a stored version into v. The record rec holds the encoded metadata and value, and is empty for a
+// tombstone.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {
@@ -160,9 +163,9 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key. Each key's versions come newest first, and fn's last argument
-// is true for the newest one. VersionsByKey is faster than Versions.
-func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, newest bool) error) error {
+// VersionsByKey calls fn for every version, key by key. Each key's versions come from newest to oldest, and isNewest
+// marks the first of them. VersionsByKey is faster than Versions.
+func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest bool) error) error {
 	w := &v.walk
 	var row Version
 	steps := 0

@@ -33,7 +33,7 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the log's last index before this Change is written.
+	// Before is the index of the last entry that the log had prior to this Change.
 	Before uint64
 }
 
@@ -71,8 +71,7 @@ type Files struct {
 	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
 	failed   bool
-	// places is a buffer for the log record that is being written. It holds the file position of each raft entry in
-	// that record.
+	// places holds the file position of each raft entry in the record that is being written. The slice is reused.
 	places []place
 
 	// mu guards the fields below. Changing them requires both writeMu and mu, so either lock suffices for reading.

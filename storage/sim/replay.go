@@ -72,16 +72,16 @@ func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 //
 // Calls are ordered as follows:
 //   - A call that changed a key is placed at its revision.
-//   - A successful call that changed nothing follows the change whose revision it returned.
+//   - A successful call that changed nothing is placed just after the revision in its response.
 //   - A failed call has no revision. It may be placed anywhere in the range of revisions that its start and end times
 //     allow.
 //
-// This order suffices only if workers share no leases, and only worker 0 compacts.
+// This order relies on two conditions: workers share no leases, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the store's last revision, or 0 for no limit. The replay stops there, and ignores calls that it would
-	// place at a later revision.
+	// UpTo is the store's last revision, or 0 for no limit. The replay stops there, and ignores calls that may belong
+	// to a later revision.
 	UpTo int64
 	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
 	// accounts for. Witness may be nil if there are no such revisions.
@@ -90,8 +90,8 @@ type Replay struct {
 	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
 	// have seen the lost change.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. Replay needs it if the Compact call got no response, because
-	// other calls may still have seen the compaction.
+	// Compacted is the store's compacted revision, or 0. It matters if a Compact call got no response. That compaction
+	// may still have taken effect, and other calls may have seen it.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -296,9 +296,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: the store has events at revision %d that match no call, not even one with an unknown outcome:\n%s", revision, want)
 }
 
-// place checks recorded calls against the model, and removes them from their workers' queues. It takes the calls that
-// could have run at the model's current revision. In each queue, it stops at the first call that may belong to a
-// later revision.
+// place checks the calls that could have run at the model's current revision, and removes them from their workers'
+// queues. In each queue, it stops at the first call that may belong to a later revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -351,8 +350,8 @@ func (r *Replay) try(c *Call) error {
 	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
 		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
 	}
-	// Try each compacted revision that may have been in force during the call. A read that runs concurrently with a
-	// Compact call may miss the compaction, even if the read's response has a higher revision than Compact's response.
+	// Try each compacted revision that may have been in force during the call. A read that overlaps a Compact call
+	// might not see the compaction. This holds even if the read returns a higher revision than the Compact call.
 	for _, last := range slices.Backward(candidates) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
@@ -404,16 +403,16 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies from t the state that a replay cannot determine: the compacted revision, and each lease for which
-// isUncertain returns true.
-func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
-	if m.compacted = t.Compacted(); m.compacted == 0 {
+// Adopt updates the model with state that a replay cannot determine. It reads the compacted revision from the target,
+// and every lease for which isUncertain returns true.
+func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
+	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
 	}
 	if !slices.Contains(m.compactions, m.compacted) {
 		m.compactions = append(m.compactions, m.compacted)
 	}
-	ids, err := t.Leases()
+	ids, err := target.Leases()
 	if err != nil {
 		return err
 	}
@@ -426,7 +425,7 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 		// Copy the TTL even if the model already has this lease ID. The lease may have been revoked and granted again
 		// with another TTL.
 		if isUncertain(id) {
-			if m.leases[id], _, err = t.Lease(id); err != nil {
+			if m.leases[id], _, err = target.Lease(id); err != nil {
 				return err
 			}
 		}
@@ -436,9 +435,11 @@ func (m *Model) Adopt(t Target, isUncertain func(lease int64) bool) error {
 
 // bounds computes the lowest and the highest revision at which a call could have taken effect.
 type bounds struct {
-	// byEnd and byBegin each have one element per call, sorted by Call.End and by Call.Begin respectively. The revision
-	// in an element is a running maximum: the greatest revision of any call up to that position in the slice.
-	byEnd, byBegin []bound
+	// byEnd has one element per call, sorted by Call.End. Each element holds the greatest revision of the calls up to
+	// that position.
+	byEnd []bound
+	// byBegin is like byEnd, but sorted by Call.Begin.
+	byBegin []bound
 }
 
 type bound struct {
