@@ -7,15 +7,17 @@ func Create(key, value []byte, lease int64) *pb.TxnRequest {
 	return &pb.TxnRequest{Compare: ifMod(key, 0), Success: put(key, value, lease)}
 }
 
-// Update returns a transaction that replaces an object if its mod revision is mod, and otherwise reads it.
-func Update(key []byte, mod int64, value []byte, lease int64) *pb.TxnRequest {
-	return &pb.TxnRequest{Compare: ifMod(key, mod), Success: put(key, value, lease), Failure: read(key)}
+// Update returns a transaction that replaces an object if the object still has modRevision. Otherwise the transaction
+// reads the object.
+func Update(key []byte, modRevision int64, value []byte, lease int64) *pb.TxnRequest {
+	return &pb.TxnRequest{Compare: ifMod(key, modRevision), Success: put(key, value, lease), Failure: read(key)}
 }
 
-// Delete returns a transaction that deletes an object if its mod revision is mod, and otherwise reads it.
-func Delete(key []byte, mod int64) *pb.TxnRequest {
+// Delete returns a transaction that deletes an object if the object still has modRevision. Otherwise the transaction
+// reads the object.
+func Delete(key []byte, modRevision int64) *pb.TxnRequest {
 	return &pb.TxnRequest{
-		Compare: ifMod(key, mod),
+		Compare: ifMod(key, modRevision),
 		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}},
 		Failure: read(key),
 	}

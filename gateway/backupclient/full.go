@@ -76,8 +76,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 
 // askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails.
 //
-// It also returns nil if the hash's compacted revision is lower than the backup's. HashKV depends on the compacted
-// revision, so a restore could not reproduce such a hash.
+// It also returns nil if the hash covers versions that are already compacted in the backup. A restore could not
+// reproduce such a hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash

@@ -63,8 +63,7 @@ func MomentOf(text string, now time.Time) (at member.Moment, err error) {
 	return at, nil
 }
 
-// parseAgo parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and returns the time that long before
-// now.
+// parseAgo parses a duration such as "1h30m", "10 minutes ago" or "1.5 hours", and subtracts it from the current time.
 func parseAgo(text string, now time.Time) (time.Time, bool) {
 	text = strings.TrimSpace(strings.TrimSuffix(text, "ago"))
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
@@ -121,11 +120,11 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	return now, false
 }
 
-// lastTimeOfDay returns the most recent time at which the local clock showed the first argument's hour, minute and
-// second. The result is no later than now.
-func lastTimeOfDay(reading, now time.Time) time.Time {
+// lastTimeOfDay returns the most recent time at which the local clock showed the hour, minute and second of timeOfDay.
+// The result is no later than now.
+func lastTimeOfDay(timeOfDay, now time.Time) time.Time {
 	for year, month, day := now.Date(); ; day-- {
-		at := time.Date(year, month, day, reading.Hour(), reading.Minute(), reading.Second(), 0, now.Location())
+		at := time.Date(year, month, day, timeOfDay.Hour(), timeOfDay.Minute(), timeOfDay.Second(), 0, now.Location())
 		// When daylight saving time ends, an hour repeats. time.Date may return either occurrence.
 		for _, other := range []time.Time{at.Add(time.Hour), at, at.Add(-time.Hour)} {
 			if other.Hour() == at.Hour() && other.Minute() == at.Minute() && !other.After(now) {

@@ -112,8 +112,8 @@ const (
 	scanLimit = 30 * time.Minute
 )
 
-// errSilent means that a member's stream has timed out. Its status code counts as transient (see isTransient), so the
-// migration makes another attempt, with another pair of members.
+// errSilent means that a member's stream has timed out. Its status code counts as transient (see isTransient). So the
+// migration tries again, with a different combination of source and destination member.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
@@ -218,10 +218,11 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the cluster's compacted revision if it is greater than revision, and 0 otherwise.
+// compacted returns the cluster's compacted revision if the given revision is already compacted. Otherwise it returns
+// 0.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// Only a watch can report the compacted revision, but a watch costs more than a read. So first try a read at the
-	// given revision, and open a watch only if that revision turns out to be compacted.
+	// First try a cheap read, which shows whether the given revision is compacted. Only then open a watch, because only
+	// a watch reports the cluster's compacted revision.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

@@ -114,10 +114,10 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent is the window's soft size limit, which scales with the store's size. Above this limit, the window drops
-	// old events that the hub has already read.
+	// recent provides the window's soft size limit, which scales with the store's size. Above this limit, the window
+	// drops old events that have already been fanned out to watchers.
 	recent *recentLimit
-	// fanned points to [Hub.fanned]. The Hub has already read all events up to that revision from this window.
+	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
 	fanned *atomic.Int64
 	// These fields count the bytes and the events in the window.
 	bytes, events atomic.Int64
@@ -195,8 +195,8 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: use <, not <=. If oldestEnd equals w.fanned, the hub has read the whole oldest segment. But the hub's read
-	// position (Hub.pos) may still point into that segment, so the soft limit must not drop it yet.
+	// NB: oldestEnd must be strictly below w.fanned, the last revision that was fanned out to watchers. If the two are
+	// equal, the hub's read position (Hub.pos) may still point into the oldest segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
@@ -223,8 +223,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds the loaded events of bulk delete b to the window's byte and event counts. It does nothing if b is no longer
-// in the window.
+// grow adds to the window's byte and event counts after the events of bulk delete b have been read from the store. It
+// does nothing if b is no longer in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -254,14 +254,14 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the events of the revisions (base, last] before the oldest event in w, and reports whether it did.
-// It does nothing unless w starts right after revision last.
+// prepend inserts older events at the front of the window, and reports whether it did. The events cover the revisions
+// (base, lastRevision]. prepend does nothing unless the window starts right after lastRevision.
 //
 // REQUIRES: Hub.publishMu is held.
-func (w *window) prepend(base, last int64, revisions []batch) (done bool) {
+func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.start.Load() != last {
+	if w.start.Load() != lastRevision {
 		return false
 	}
 	var segments []*segment

@@ -70,10 +70,10 @@ func (u *encryptedUpload) Commit() error {
 	return u.Upload.Commit()
 }
 
-// decrypt returns a reader that decrypts its argument. If k is nil, it returns the argument.
-func (k *Key) decrypt(in io.Reader) (io.Reader, error) {
+// decrypt wraps ciphertext in a reader that decrypts it. If k is nil, it returns ciphertext unchanged.
+func (k *Key) decrypt(ciphertext io.Reader) (io.Reader, error) {
 	if k == nil {
-		return in, nil
+		return ciphertext, nil
 	}
-	return age.Decrypt(in, k.identities...)
+	return age.Decrypt(ciphertext, k.identities...)
 }

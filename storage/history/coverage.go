@@ -63,7 +63,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 // intervals holds, for each group, the sorted revision ranges that the history covers. It is copied on write.
 type intervals map[mvcc.GroupID][]Interval
 
-// readIntervals reads, for each group, the intervals of revisions whose replaced versions were copied to the history.
+// readIntervals reads from tableCoverage which revisions of each group the history covers.
 func readIntervals(db *engine.DB) (intervals, error) {
 	all := intervals{}
 	err := each(db, tableCoverage, func(key, row []byte) error {
@@ -74,30 +74,30 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover merges a new interval of revisions into the sorted intervals of group g, and returns the resulting list. Each
-// interval is stored as a row, so cover also adds the row updates to the given batch.
-func cover(batch *engine.Batch, g mvcc.GroupID, have []Interval, more Interval) ([]Interval, error) {
+// cover merges newInterval into the sorted intervals of group g, and returns the resulting list. Each interval is
+// stored as a row, so cover also adds the row updates to the given batch.
+func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval Interval) ([]Interval, error) {
 	var out []Interval
 	add := true
-	for _, i := range have {
+	for _, i := range existing {
 		switch {
-		case i.To < more.From || i.From > more.To:
-			if i.From > more.To && add {
-				out, add = append(out, more), false
+		case i.To < newInterval.From || i.From > newInterval.To:
+			if i.From > newInterval.To && add {
+				out, add = append(out, newInterval), false
 			}
 			out = append(out, i)
 			continue
-		case i.From <= more.From:
-			more.From, more.Since = i.From, i.Since
+		case i.From <= newInterval.From:
+			newInterval.From, newInterval.Since = i.From, i.Since
 		default:
 			if err := batch.Delete(intervalKey(g, i.From), nil); err != nil {
 				return nil, err
 			}
 		}
-		more.To = max(more.To, i.To)
+		newInterval.To = max(newInterval.To, i.To)
 	}
 	if add {
-		out = append(out, more)
+		out = append(out, newInterval)
 	}
-	return out, batch.Set(intervalKey(g, more.From), more.encode(), nil)
+	return out, batch.Set(intervalKey(g, newInterval.From), newInterval.encode(), nil)
 }

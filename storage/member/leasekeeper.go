@@ -187,8 +187,8 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	})
 }
 
-// revocationBatch returns the IDs of the next expired leases to revoke. It adds one lease at a time, until the batch
-// has expiryBatch leases or at least expiryKeys attached keys.
+// revocationBatch returns the IDs of the next expired leases to revoke. The batch ends once it reaches either limit:
+// expiryBatch for the leases, or expiryKeys for their attached keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)
@@ -222,7 +222,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 }
 
 // demote stops the expiry of leases when this member stops being the sequencer. It also cancels the pending revocations
-// of expired leases. The next sequencer extends every lease, so clients may still renew the expired ones.
+// of expired leases, because the next sequencer extends every lease and lets clients renew it.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {

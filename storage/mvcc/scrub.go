@@ -114,19 +114,18 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound deletes compacted versions for one range of revisions. It works in steps, and each step ends at a
-// revision. A step keeps every row that a compaction at that revision would keep, including that revision's tombstones
-// (doc.go, invariant 4). So after a restart in the middle of a round, the store can still be read from that revision
-// on.
+// scrubRound deletes compacted versions for one range of revisions. It works in steps. A step that ends at revision R
+// keeps every row that a compaction at R would keep, including the tombstones of R (doc.go, invariant 4). So after a
+// restart in the middle of a round, the store can still be read at R and later revisions.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
-	// from is the revision at which the previous [scrubRound] or compaction ended. to is the last revision that this
-	// round scrubs.
+	// The round scrubs the revisions between these bounds. The lower bound is where the previous [scrubRound] or
+	// compaction ended. The upper bound is inclusive.
 	from, to int64
-	// keptUpTo is the revision to pass to [Keeper.EndRound]. By the end of this scrubRound, the [Keeper] has received
-	// every version that a compaction at keptUpTo would delete.
+	// By the end of this scrubRound, the [Keeper] has received every version that a compaction at revision keptUpTo
+	// would delete. The value is passed to [Keeper.EndRound].
 	keptUpTo int64
 	// changes holds the puts and deletes that this round has yet to process, in revision order. For each change, the
 	// round deletes the version that the change replaced. The list starts at the previous round's last revision,
@@ -243,9 +242,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the changes of this [scrubRound] from the revision index into r.changes. It never splits a revision. If a
-// revision has too many changes for one round, list stops before that revision, even if r.changes is then empty (see
-// cutLong).
+// list reads the changes of this [scrubRound] from the revision index into r.changes. It reads only whole revisions,
+// and stops before a revision that has too many changes for one round (see cutLong). So r.changes may end up empty.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -297,18 +295,19 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 			runtime.Gosched()
 		}
 		seek = r.store.group.dataKey(seek[:0], c.key, c.rev)
-		// The previous lookup often leaves the iterator on this version, which saves the seek.
+		// Skip the seek if the previous lookup has left the iterator on the right row, as it often does.
 		if !ok || !bytes.Equal(data.Key(), seek) {
 			if ok = data.SeekPrefixGE(seek); !ok || !bytes.Equal(data.Key(), seek) {
 				if err := data.Error(); err != nil {
 					return fmt.Errorf("mvcc: cannot look up the compacted versions to remove: %w", err)
 				}
-				continue // The state is damaged. Reads of this revision report the damage.
+				// The change's row is missing, so the state is damaged. Skip the change: a read of its revision will
+				// report the damage.
+				continue
 			}
 		}
-		// Set c.tombstone if c is a deletion and is the key's last change in this revision. Scrub then removes the
-		// tombstone. If the key changes again in the same revision, the tombstone is instead removed as an ordinary
-		// replaced version.
+		// Mark a deletion for the removal of its tombstone, but only if it is the key's last change in this revision.
+		// Otherwise the next change has replaced the tombstone, and Scrub removes it like any replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -318,8 +317,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				}
 			}
 		}
-		// The next row, if any, is the version that c replaced. Ignore the key's older versions. Scrub deletes each of
-		// them when it handles the earlier change that replaced it.
+		// The next row, if any, is the version that c replaced. Any older versions of the key were replaced by earlier
+		// changes, and are handled with those changes.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
@@ -378,7 +377,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// End the batch of deletions only between two revisions, and only after it has finished at least one revision.
+		// End a full batch only at a boundary between revisions. Each batch must also advance the scrub by at least one
+		// revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

@@ -37,14 +37,14 @@ type outbox struct {
 	// newerNotice holds the latest [Transport.Notify] payload that is waiting behind nextNotice. It is used only while
 	// nextNotice must not be replaced (see noticePinned).
 	newerNotice notice
-	// noticePinned keeps a newer [Transport.Notify] payload from replacing nextNotice. It is set when nextNotice misses
-	// a frame because earlier records are still queued.
+	// noticePinned keeps a newer [Transport.Notify] payload from replacing nextNotice. It is set when a gRPC message
+	// leaves without nextNotice, because earlier records are still queued.
 	//
-	// Each new payload waits at the back of the queue. Without pinning, a busy connection could keep replacing the
-	// payload and never send one.
+	// A replacement must wait for all records that are queued before it. So without pinning, a busy connection might
+	// keep replacing the payload and never send one.
 	noticePinned bool
-	// urgent is set if something must be sent without delay. armed is set while outbox.timer is running for records
-	// that can be delayed (see outbox.push).
+	// urgent is set if something must be sent without delay.
+	// armed is set while outbox.timer is running for records that can be delayed (see outbox.push).
 	urgent, armed bool
 	idle, closed  bool
 }
@@ -123,8 +123,9 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. A recordCancel is exempt from maxMessages and maxBytes, and a recordFailure is
-	// exempt from maxBytes. This is safe because such records are few and small.
+	// An empty queue accepts any record. Two kinds of records are so few and small that they may exceed the limits:
+	//   - A recordCancel may exceed both maxMessages and maxBytes.
+	//   - A recordFailure may exceed maxBytes.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -157,9 +158,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues the payload of [Transport.Notify] at the end of the outbox. The new payload normally replaces an
-// earlier one that is still unsent. If o.noticePinned is set, o.nextNotice is kept, and the new payload waits behind
-// it.
+// notify queues a payload of [Transport.Notify] behind all queued records. The payload replaces an earlier, unsent one,
+// unless that one is pinned (see outbox.noticePinned).
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -246,19 +246,19 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing remains to be sent. All records have left the queue, so takeNoticeLocked has also taken any pending
-		// payload of [Transport.Notify].
+		// The queue is empty. No [notice] is waiting either, because an empty queue lets takeNoticeLocked take the
+		// newest one.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest payload of [Transport.Notify] that is ready to be sent. A payload is
-// ready once everything queued before it has left the queue.
+// takeNoticeLocked removes and returns the newest [notice] that is ready to be sent. A notice is ready once everything
+// queued before it has left the queue.
 //
-// If no payload is ready, takeNoticeLocked returns false. It then protects o.nextNotice from being replaced by a newer
-// payload (see outbox.noticePinned).
+// If no notice is ready, takeNoticeLocked returns false. It also pins the waiting notice, so that newer ones cannot
+// postpone it forever (see outbox.noticePinned).
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

@@ -1,11 +1,13 @@
 // Package raftlog stores the raft logs of a member's groups in append-only files.
 //
 // Its caller, storage/group, makes one synced write at a time, and reads only the entries that are
-// not in its own cache. A file is called a segment, and holds the entries of all groups. When a
-// segment is full, a new one is started. The new segment reuses the file of the oldest obsolete
-// segment, because a sync takes half as long if the file does not grow. If a group's log is short
-// and begins in an old segment, the log is copied to the new segment. The old segment can then
-// become obsolete.
+// not in its own cache. A file is called a segment, and holds the entries of all groups.
+//
+// When a segment is full, a new one is started. The new segment reuses the file of the oldest obsolete
+// segment, because a sync takes half as long if the file does not grow.
+//
+// A few entries of one group could keep an old segment in use. So a short log that begins in an old
+// segment is copied to the new segment. The old segment can then become obsolete.
 //
 // # Format
 //

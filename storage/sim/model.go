@@ -53,11 +53,12 @@ type Model struct {
 	revision int64
 	// compacted is the revision of the last compaction, or -1 if there was none.
 	compacted int64
-	// compactions holds -1, which stands for no compaction, and then the revision of each compaction, oldest first.
+	// compactions holds the revision of each compaction, oldest first. The first element is always -1, for the store
+	// before any compaction.
 	compactions []int64
 	// history holds every change in order. This includes the changes of the running txn, at revision+1.
 	history []change
-	// keys holds the same changes as history, grouped by key.
+	// keys indexes the changes of Model.history by key.
 	keys map[string][]change
 	// leases maps a lease to its time to live in seconds.
 	leases map[int64]int64
@@ -503,8 +504,8 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 // Changes returns the events of a span in the revisions [from, to], in order. It fills in each event's PrevKv with
 // [Model.Previous].
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// A read may start at the compacted revision itself. A compaction keeps each key's last change at that
-	// revision, even if that change is a deletion.
+	// A read may start at the compacted revision itself. If a key changed in that revision, the compaction keeps the
+	// key's last change there, even a deletion.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

@@ -53,11 +53,11 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is true for a period that can be restored, and false for a gap between such periods.
 	Covered bool `json:"covered"`
-	// From is the start of the period or gap. It can always be restored, because a gap starts at the last restorable
-	// point before it.
+	// From is the start of the period or gap. This point can always be restored: a gap starts where a restorable period
+	// ends.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, with one exception: the end of a gap that comes
-	// last in its line. A line is an unbroken sequence of revisions ([backup.Line]).
+	// To is the end of the period or gap. This point can be restored, unless it ends a gap that no restorable period
+	// follows in the same [backup.Line].
 	To backup.Point `json:"to"`
 }
 

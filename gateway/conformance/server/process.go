@@ -37,15 +37,15 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 	return p, nil
 }
 
-// run starts the process, sends the result on started, and waits for the process to exit.
-func (p *process) run(started chan<- error) {
+// run starts the process and waits for it to exit. It sends the result of the start to startErr.
+func (p *process) run(startErr chan<- error) {
 	runtime.LockOSThread() // dieWithParent requires a locked thread.
 	defer runtime.UnlockOSThread()
 	if err := p.cmd.Start(); err != nil {
-		started <- err
+		startErr <- err
 		return
 	}
-	started <- nil
+	startErr <- nil
 	// Ignore the error: ProcessState has the same information.
 	_ = p.cmd.Wait()
 	p.state = p.cmd.ProcessState

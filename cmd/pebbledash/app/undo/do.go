@@ -51,7 +51,8 @@ func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	if s.Action == Create {
 		write = p.create
 	}
-	_ = wait.PollUntilContextCancel(retryCtx, pollInterval, true, func(context.Context) (bool, error) { // The outcome is stored in err.
+	// Ignore the poll's own error: err holds the result of the last write.
+	_ = wait.PollUntilContextCancel(retryCtx, pollInterval, true, func(context.Context) (bool, error) {
 		err = write(ctx, s)
 		return !s.isNotReadyError(err), nil
 	})
@@ -125,13 +126,13 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers returns ownership of the restored fields to their former field managers. If the undo remained
-// their owner, the next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would mistake
-// fields that controllers had set for fields set by a person.
+// restoreFieldManagers transfers the restored fields from the undo back to their former field managers. Otherwise the
+// next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would assume that a person had set
+// the controllers' fields.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
 	// A recreated object includes the fields that controllers had set before its deletion. Collect the managedFields
-	// entries of those controllers.
+	// entries of those controllers, so that they own these fields again.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
