@@ -159,7 +159,7 @@ func measureUsage(server process.Cluster, fn func() error) (process.Usage, time.
 	return after.Since(before), took, err
 }
 
-// milliseconds returns the quantile q in milliseconds, or NaN if sorted is empty.
+// milliseconds returns the quantile q of the sorted durations, in milliseconds. It returns NaN if there are none.
 func milliseconds(sorted []time.Duration, q float64) float64 {
 	if len(sorted) == 0 {
 		return math.NaN()

@@ -11,12 +11,13 @@ import (
 
 // moment holds the measurements for one second of a run.
 type moment struct {
-	at time.Duration // since the load began
+	// at is the time since the load began.
+	at time.Duration
 	// storeCores and apiCores are the CPU usage of the store and of kube-apiserver, in cores.
 	storeCores, apiCores float64
 	storeMiB             float64
 	pods                 float64 // the number of running pods
-	callsPerSecond       float64 // the load's calls to kube-apiserver
+	callsPerSecond       float64 // the rate at which the benchmark calls kube-apiserver
 }
 
 // sampleInterval is the time between two samples of the time series.

@@ -44,10 +44,14 @@
 //	passwords  logins, and requests that set a password       1/4 of the processors
 //
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are separate
-// because one list takes as long as thousands of single reads. Exempt requests are health checks, and requests that an
-// operator needs in an emergency. Once the storage quota is reached, requests that free space are exempt too. Watches,
-// lease keep-alives and snapshots are long-lived: they are exempt here, and their handlers limit their number. Traffic
-// between members uses other listeners, and does not pass through this package.
+// because one list takes as long as thousands of single reads.
+//
+// These requests are exempt:
+//   - health checks, and requests that an operator needs in an emergency
+//   - requests that free space, once the storage quota is reached
+//   - watches, lease keep-alives and snapshots, which are long-lived and are limited by their own handlers
+//
+// Traffic between members uses other listeners, and does not pass through this package.
 //
 // Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password. So the
 // passwords class always has a limit, regardless of the flags.
@@ -68,7 +72,7 @@
 // # Invariants
 //
 //  1. A gate never has more seats in use than its limit.
-//  2. No request overtakes another that waits at the same gate, unless the fair queues order them that way.
+//  2. A request can overtake another that waits at the same gate only if the fair queues choose it first.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
 //  4. A request that does not have to wait takes no lock and allocates nothing. The exception is the first
 //     request for each resource.

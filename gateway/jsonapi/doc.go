@@ -4,9 +4,9 @@
 //
 // # Invariants
 //
-//  1. Only a token identifies the user, never the client's certificate.
+//  1. The user is identified only by a token. The client's certificate is never used for this.
 //  2. The size of each message is limited. The length of a stream of messages is not.
-//  3. Nothing is set up before the first request.
+//  3. A [Handler] is initialized lazily, on its first request.
 //
 // A [Handler] may serve requests concurrently.
 package jsonapi

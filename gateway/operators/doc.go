@@ -26,8 +26,8 @@
 //  2. A kube-apiserver that has an APIService for this API forwards the requests of its own users. It
 //     identifies itself with its front proxy certificate. That kube-apiserver also decides which
 //     objects its users may see (delegation.go).
-//  3. If such a kube-apiserver is configured, a direct request is refused unless it comes from a user of
-//     the store or has a client certificate.
+//  3. If forwarding by kube-apiserver is configured, a direct caller must be a user of the store or
+//     present a client certificate.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks
 //     this right for each key as it reads the key (versionauthorizer.go).
 //  5. A watch is authenticated and authorized again before each batch of events (recheck.go).
@@ -35,7 +35,7 @@
 //
 // # Invariants
 //
-//  1. Requests of etcd clients do not pass through this API. The API does no work between its own requests.
+//  1. Requests of etcd clients do not pass through this API. The API works only when it is called.
 //  2. The server spends at most 1/30 of its time counting the store's contents, however often users ask for
 //     the counts.
 //  3. Stored values appear only in versions of objects, and are never cached.

@@ -123,8 +123,8 @@ type finder struct {
 	found   *searchpb.FindResponse
 
 	resources, namespaces tally
-	// responseBytes is the size of the objects in the response so far; see maxResponseBytes.
-	// explainedBytes is the size of the values decoded so far to show which fields matched; see maxExplainedBytes.
+	// These sizes are checked against maxResponseBytes and maxExplainedBytes. responseBytes counts the objects in the
+	// response. explainedBytes counts the values that were decoded for excerpts.
 	responseBytes, explainedBytes int
 	// ref is the parsed form of the current key.
 	ref ObjectRef
@@ -231,8 +231,8 @@ func (f *finder) addResult(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// If a search word was found in the value but not in the key, add an excerpt of the value. The excerpt
-	// cannot leak a Secret, because words never match in a Secret's value.
+	// If a search word was found only in the value, add an excerpt of the value. The excerpt cannot leak a Secret,
+	// because the matcher rejects a Secret unless its key contains all the words.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))
@@ -262,8 +262,8 @@ func (t *tally) add(name []byte) {
 	t.counts[string(name)] = new(int64(1))
 }
 
-// largest returns the maxShares resources or namespaces with the most matches. It returns nil if the tally has exceeded
-// maxTallyBytes.
+// largest returns the resources or namespaces with the most matches. The result has at most maxShares elements. It is
+// nil if the tally has exceeded maxTallyBytes.
 func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
 	if t.bytes > maxTallyBytes {
 		return nil

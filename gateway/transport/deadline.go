@@ -10,8 +10,10 @@ import (
 // deadlines enforces the deadlines of a connection's calls. A single timer is set to the earliest deadline. Most calls
 // end long before their deadline, so the timer is rarely reset.
 type deadlines struct {
-	next    time.Time // when the timer fires; zero if it is not set
-	rest    time.Time // earliest time for the next scan for expired calls; see scanPause
+	// next is the time at which the timer fires. It is zero if the timer is not set.
+	next time.Time
+	// rest is the earliest time at which the calls may be scanned for expired deadlines again (see scanPause).
+	rest    time.Time
 	timer   *time.Timer
 	stopped bool
 }
@@ -46,8 +48,10 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed. It also checks each call's time limit, which [Call.OnEnd] sets.
-// Unlike a deadline, a time limit does not end the call. It only runs the OnEnd callback with ErrTimeLimit.
+// expire ends the calls whose deadline has passed.
+//
+// A call can also have a time limit, set by [Call.OnEnd]. If that limit has passed, expire runs the OnEnd callback with
+// ErrTimeLimit, but does not end the call.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -18,8 +18,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// current holds the data that the handler is consuming. The unread part is current[at:]. Only the handler uses the
-	// fields current, at and charged.
+	// current holds the data that the handler is consuming. The unread part is current[at:]. This field and the next
+	// two are used only by the handler, and need no lock.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
@@ -134,14 +134,15 @@ func (in *incoming) charge(n int) error {
 	return nil
 }
 
-// take moves the data from in.arrived to in.current. If wait is set, it blocks until there is data to move.
-func (in *incoming) take(wait bool) error {
+// take moves newly received data (in.arrived) to the handler's buffer (in.current). If shouldWait is set, it blocks
+// until there is data to move.
+func (in *incoming) take(shouldWait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	rest := len(in.current) - in.at
 	for len(in.arrived) == 0 {
 		switch {
-		case in.err == nil && !wait:
+		case in.err == nil && !shouldWait:
 			return errNoMessage
 		case in.err == nil:
 		case in.err == io.EOF && rest > 0: //nolint:errorlint // The sentinel is never wrapped.
@@ -178,7 +179,7 @@ func (in *incoming) consumedLocked(n int) {
 		in.window += in.owedWindow
 		in.call.conn.grant(in.call.id, in.owedWindow)
 		in.owedWindow = 0
-		go in.call.conn.flush() // Do not write while holding in.mu: the connection's reader needs it.
+		go in.call.conn.flush() // A write under in.mu would block the connection's reader.
 	}
 }
 
@@ -245,7 +246,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 	_ = transportStream{ss.call}.SetTrailer(md)
 }
 
-// SendMsg implements grpc.ServerStream. It blocks while at least streamQueue bytes are queued.
+// SendMsg implements grpc.ServerStream. It blocks while the stream's send queue is full (see streamQueue).
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
 	if ss.queueFull {

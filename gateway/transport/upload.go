@@ -123,8 +123,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		s.uploadBytes = int32(length)
 	}
 	// The call needs a wider flow-control window, but only a limited number of calls may have one (see [uploads]).
-	// Widen the window now if possible. Otherwise the call joins the queue, but not before the client has used half of
-	// the current window.
+	// Widen the window now if possible. Otherwise queue the call for a wider window, once the client has used half of
+	// the current one.
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
@@ -183,9 +183,11 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 // flow-control window, the client must wait for its turn to send the rest. maxUploads and maxUploadBytes limit the
 // number and total size of concurrent uploads. Further calls wait in order.
 type uploads struct {
-	// active counts the calls that have permission to upload. bytes is the total announced length of their requests.
+	// The field active is the number of calls that have permission to upload. The field bytes is the total announced
+	// length of their requests.
 	active, bytes int
-	waiting       list.List // of *Call; the calls that wait for permission to upload
+	// waiting is the queue of calls that wait for permission to upload. Each element is a *Call.
+	waiting list.List
 }
 
 // hasRoom reports whether the limits allow the upload of s to start in addition to the active uploads.
@@ -213,9 +215,10 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked ends the call's upload turn, if it has one. A turn is the permission to send a large request (see
-// [uploads]). The call's flow-control window does not shrink. endTurnLocked then gives turns to waiting calls, in
-// order, as far as the limits allow.
+// endTurnLocked withdraws the call's permission to send a large request, if it has one (see [uploads]). It then grants
+// the permission to waiting calls, in order, as far as the limits allow.
+//
+// NB: the call's flow-control window does not shrink.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

@@ -37,11 +37,11 @@ type objects struct {
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
-	// hasTree is set while tree is not nil. It is written under mu, but may be read without the lock.
+	// hasTree mirrors o.tree != nil, for readers that do not hold o.mu. It is written under o.mu.
 	hasTree atomic.Bool
 	// next is the sequence number, in the resource's [eventBuffer], of the next event to apply to o.tree.
 	next int64
-	// oldest is the sequence number of the event that o.replaced[0] belongs to.
+	// oldest is the sequence number of the oldest event that has an entry in o.replaced.
 	oldest int64
 	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
 	// not exist.
@@ -178,9 +178,10 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// undoLocked returns the events after revision, in order, and the version that each event replaced. ok is false if any
-// of these events or versions is no longer cached, or if there are more than maxUndo events. REQUIRES:
-// applyEventsLocked has succeeded.
+// undoLocked returns the events after the given revision, in order, and the version that each event replaced. ok is
+// false if the cache has dropped any of this data, or if there are more than maxUndo events.
+//
+// REQUIRES: applyEventsLocked has succeeded.
 func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -224,8 +225,9 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	return kv, true
 }
 
-// scan returns a view of a key range at revision; ok is false if the cache cannot serve it. REQUIRES:
-// revision is published, and the range lies in the resource.
+// scan returns a view of a key range at the given revision. ok is false if the cache cannot serve the view.
+//
+// REQUIRES: the revision has been published, and the range lies in the resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
 	if !o.isLoaded() {
 		return nil, false

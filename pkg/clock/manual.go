@@ -27,7 +27,7 @@ type Manual struct {
 
 var _ Clock = (*Manual)(nil)
 
-// NewManual returns a clock whose time is start.
+// NewManual returns a clock that is set to the given time.
 func NewManual(start time.Time) *Manual {
 	return &Manual{
 		now:     start,
@@ -99,7 +99,7 @@ func (m *Manual) WaitForTimers(n int) {
 	}
 }
 
-// nextLocked returns the earliest alarm that is due at or before end, or nil.
+// nextLocked returns the earliest alarm that is due at or before the given time, or nil.
 func (m *Manual) nextLocked(end time.Time) *alarm {
 	var first *alarm
 	for a := range m.alarms {

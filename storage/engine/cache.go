@@ -15,12 +15,13 @@ const (
 	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. If it were
 	// 0, an empty cache could not store any blocks during that time.
 	maxHoldGrowth = 16 << 20
-	// evictionStep is the minimum step by which shrinkLocked lowers the limit.
+	// evictionStep is the minimum number of bytes by which each step of shrinkLocked lowers the cache's size limit.
 	evictionStep = 1 << 20
 	// The cache doubles in size if it is filling up and has more than busyMisses misses per second. At that rate, the
 	// misses cost about 1% of a CPU.
 	busyMisses = 2000
-	// The cache shrinks by a quarter when the misses per second have stayed below calmMisses for calmTime.
+	// The cache shrinks by a quarter after each calm period. Such a period lasts calmTime, and has at most calmMisses
+	// misses per second.
 	calmMisses = 200
 	calmTime   = 30 * time.Second
 )
@@ -41,11 +42,12 @@ type Cache struct {
 	// sizeBeforeHold is the cache's size just before LimitGrowth took effect. The cache shrinks back to this size when
 	// all callers of LimitGrowth have called release.
 	sizeBeforeHold int64
-	// unreserve releases the space that limitLocked last reserved to shrink the cache.
+	// unreserve releases the current reservation in Pebble's cache. limitLocked shrinks the cache by reserving part of
+	// its capacity.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
-	// calmFor is how long the miss rate has been below calmMisses.
+	// calmFor is the length of the current period of few cache misses (at most calmMisses per second).
 	calmFor time.Duration
 }
 

@@ -20,7 +20,7 @@ import (
 type Config struct {
 	// Dir is the history's directory. Open creates it if needed.
 	Dir string
-	// FS is the file system; nil is the operating system's.
+	// FS is the file system. It defaults to the operating system's file system.
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
@@ -32,9 +32,11 @@ type Config struct {
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the member has applied every change. After a crash, the history can hold
-	// newer revisions until the raft log is replayed. Their times are unknown until then, so a partial deletion of a
-	// time slot ([cut]) that includes them must wait. If Closed is nil, all revisions count as applied.
+	// Closed returns the revision up to which the member has applied every change. If Closed is nil, all revisions
+	// count as applied.
+	//
+	// After a crash, the history can hold newer revisions, whose times are unknown until the raft log is replayed.
+	// Trimming must wait for these times before it deletes part of their time slot (see [cut]).
 	Closed func() int64
 }
 
@@ -79,21 +81,21 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds each group's covered intervals of revisions (see coverage.go). Every version that was replaced in
-	// such an interval has been copied to the history. Trimming may have deleted some of them later (see
-	// Store.forgotten).
+	// covered holds, for each group, the revision intervals that are in the history (see coverage.go). Every version
+	// that was replaced in such an interval has been copied here. Trimming may have deleted some of the copies since
+	// (see Store.forgotten).
 	covered intervals
-	// The map forgotten holds a cutoff time for each [class] of keys, by class name. Trimming may have deleted versions
+	// forgotten maps the name of each [class] of keys to a cutoff time. Trimming may have deleted the class's versions
 	// from before that time (see trim.go). The map includes classes that no longer exist.
 	forgotten map[string]time.Time
-	// present lists the ten-minute periods (see [slot]) that may hold versions, oldest first. It is copied on write.
+	// present is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
 	present []slot
 
 	// Versions and Bytes count the versions and bytes added since Open.
 	Versions, Bytes atomic.Int64
 	// Lost counts the failures to save compacted versions to the history. The versions are then lost.
 	Lost atomic.Int64
-	// Slots counts the deletions of time slots (see [slot]), including partial deletions.
+	// Slots counts how often trimming has deleted all or part of a time slot (see [slot]).
 	Slots atomic.Int64
 	// tables is a counter that numbers the table files as they are written.
 	tables atomic.Int64

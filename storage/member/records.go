@@ -124,9 +124,9 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// If the core group is applying a change to the table, this function may cache stale rows. They do not stay in the
-	// cache, because the group invalidates the cached table after the change. The invalidation cannot come too early:
-	// it needs rs.mu, which the caller holds until the rows are cached.
+	// The rows can be stale if the core group is applying a change to the table right now. That is safe, because the
+	// group invalidates the cached table afterwards. The invalidation needs rs.mu, so it waits until these rows are
+	// cached.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

@@ -22,8 +22,9 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on how far the store was compacted when it computed the hash. For the revision of the last
-	// compaction, the store may return a hash that it saved earlier. So for that revision, try every past compaction.
+	// A hash depends on the compacted revision at the time when it was computed. A request for the revision of the last
+	// compaction may get a saved hash, which can date from an earlier compaction. So try the revisions of all past
+	// compactions.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -42,22 +43,19 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash includes a compacted change only if that change is its key's current version at one
-	// particular revision, called the anchor.
-	//
-	// The anchor is normally the requested revision. If the store is empty at that revision, the anchor is the
-	// compacted revision.
-	anchor := revision
+	// As in etcd, the hash includes a compacted change only if it is its key's current version at anchorRev. That is
+	// normally the requested revision. If the store is empty at that revision, anchorRev is the compacted revision.
+	anchorRev := revision
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
-		anchor = compacted
+		anchorRev = compacted
 	}
 	row := []byte("key") // The name of etcd's bucket.
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision. At or below the compacted revision, hash only the versions
-		// that were current at the anchor.
-		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchor) != c.kv {
+		// Skip the changes after the requested revision. Also skip a compacted change, unless it was its key's current
+		// version at anchorRev.
+		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}
 		row = binary.BigEndian.AppendUint64(row[:0], uint64(at))

@@ -46,8 +46,8 @@ func sameMarks(t Target, m *Model) error {
 		fmt.Sprintf("revision %d, compacted %d", m.Revision(), max(0, m.Compacted())))
 }
 
-// sameChanges compares the events of a span in the revisions [from, to], and their previous values.
-// It returns the number of events.
+// sameChanges checks that the store and the model have the same events for a key range in the revisions [from, to]. It
+// also compares each event's previous value. It returns the number of events.
 func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, error) {
 	want, wantErr := m.Changes(key, end, from, to)
 	got, gotErr := t.Changes(key, end, from, to)

@@ -106,8 +106,8 @@ alarm auth check compaction defrag del elect endpoint get lease lock make-mirror
 // runFunc runs the server until ctx is done. Production code uses Run, and tests substitute their own function.
 type runFunc func(context.Context, *options.CompletedConfig) error
 
-// NewCommand returns the server's command. The command builds a configuration from its flags and from environ, and
-// passes it to run.
+// NewCommand returns the server's command. The command builds a configuration from its flags and the given environment
+// variables. It then calls the given function with that configuration.
 func NewCommand(run runFunc, environ []string) *cobra.Command {
 	o := options.New()
 	var sections cliflag.NamedFlagSets

@@ -40,8 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// The rotating writer opens the file again, but not until the first write. The OpenFile call above only
-				// serves to detect a bad path at startup.
+				// The rotating writer opens the file by itself, on its first write. The file was opened above only to
+				// detect a bad path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -145,9 +145,9 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// textLogHandler.Handle passes a record with no message and no time. So the built-in "msg" attribute is
-				// always empty, and there is no "time" attribute. A non-empty "msg" is the caller's own attribute, and
-				// must be kept.
+				// Only an empty "msg" is the built-in attribute, because textLogHandler.Handle passes a record with no
+				// message. Any other "msg" belongs to the caller, and must be kept. The record has no time, so there is
+				// no "time" attribute to drop.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -52,10 +52,11 @@
 // their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
 // short logs.
 //
-// Faults whose names begin with "in a" start an operation (a "stage") and then interrupt it. The stages are restores,
-// starts, stops, membership changes, compactions, snapshots and backups. The session fails unless at least one
-// interruption arrives while the stage is still running (a "hit"). The test detects hits from log lines and from the
-// time at which the stage ends. The last table of the report counts them.
+// Some faults start an operation and then interrupt it. Their names have the prefix "in a". The operation is called a
+// stage: a restore, start, stop, membership change, compaction, snapshot or backup.
+//
+// An interruption is a "hit" if it arrives while the stage is still running. A session without a hit fails. The test
+// detects hits from log lines and from the time at which the stage ends. The last table of the report counts the hits.
 //
 // The final watch cannot read compacted revisions. For those, the checker uses the events that watches received
 // before the compaction. All watches must agree on these events.

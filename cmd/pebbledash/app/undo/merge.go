@@ -102,8 +102,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 // mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
 // duplicate items.
 //
-// sampleItem is the managedFields path element of any one item. Its form determines how the items of the two versions
-// are matched: by key fields, such as a container's name, or by value.
+// Items are matched either by key fields, such as a container's name, or by value. sampleItem shows which method the
+// list uses. It is the path element of any one item in managedFields.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)
@@ -150,11 +150,11 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	return items, order, isA[[]any](list) && len(items) == len(values)
 }
 
-// overlay compares the old manifest (before) with the new one (after), and makes the same changes to obj. Fields that
-// are in neither manifest are unchanged.
-func overlay(obj, before, after map[string]any) {
-	for name, was := range before {
-		if _, stays := after[name]; stays {
+// overlay applies the difference between oldManifest and newManifest to obj. It does not touch the fields that appear
+// in neither manifest.
+func overlay(obj, oldManifest, newManifest map[string]any) {
+	for name, was := range oldManifest {
+		if _, stays := newManifest[name]; stays {
 			continue
 		}
 		below, isMap := obj[name].(map[string]any)
@@ -165,8 +165,8 @@ func overlay(obj, before, after map[string]any) {
 			delete(obj, name)
 		}
 	}
-	for name, v := range after {
-		was, existed := before[name]
+	for name, v := range newManifest {
+		was, existed := oldManifest[name]
 		below, isMap := obj[name].(map[string]any)
 		if fields, ok := v.(map[string]any); ok && isMap {
 			was, _ := was.(map[string]any)
