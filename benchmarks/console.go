@@ -37,7 +37,7 @@ const (
 	pagePuts = 500
 )
 
-// The tables of the console benchmark.
+// These variables describe the result tables that the console benchmark prints.
 var (
 	consoleSheet = sheet{
 		"console", "pages of the console, on a store of pods and nodes", "page", []*metric{firstMs, worst, aboveMiB},

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits the file data that is read to compute the checksums for one message. The message ends
-	// with the file that reaches this limit.
+	// maxAnnouncedBytes limits how many bytes are read to compute the checksums of one message. Once the limit is
+	// reached, no more files are added to the message.
 	maxAnnouncedBytes = 64 << 20
 )
 

@@ -65,8 +65,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk, because the message can outlive this call: if Send gives up on a stalled client, another
-		// goroutine may still read the message. p may be Pebble's memory, which is valid only until Write returns.
+		// Copy the chunk, because it may point into Pebble's memory, which is valid only until Write returns. The
+		// message can live longer: if Send gives up on a stalled client, another goroutine may still read it.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}

@@ -64,8 +64,8 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	return async
 }
 
-// startAdmitted handles the tickets of calls whose wait for admission has ended. It starts the admitted calls, and
-// sends an error to the refused ones.
+// startAdmitted receives the tickets of calls that have finished waiting for admission. It starts the admitted calls,
+// and sends an error to the refused ones.
 func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b := s.newBatch()
 	for _, t := range tickets {
@@ -141,8 +141,8 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	// The finished writes have freed their admission seats. Resume the calls that were waiting for those seats first,
-	// so that the store has work to do while the answers are sent.
+	// The finished writes have freed their admission seats. Resume the waiting calls before sending the answers, so
+	// that the store has work to do meanwhile.
 	handoff.Notify()
 	answers.Send()
 }

@@ -30,7 +30,7 @@ const (
 type historyServer struct {
 	*serviceBase
 	historypb.UnsafeHistoryServer
-	// running is a semaphore. It holds one token for each running read.
+	// running limits the concurrent reads of the history. Each read holds one token in this channel.
 	running chan struct{}
 }
 

@@ -21,13 +21,13 @@ import (
 //
 //  1. Normally the server reads the events once, and assembles the response in memory. Only one stream at a
 //     time may do this.
-//  2. Meanwhile, other streams do not wait. They read their events twice: once to measure the response, and
-//     once to send it in parts.
+//  2. If another stream is already assembling a response, the server reads the events twice: once to measure
+//     the response, and once to send it in parts.
 //  3. With grpc-go, JSON or compression, a response cannot be sent in parts. Such a stream measures its
 //     response, and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits
 //     the total size of these responses.
 //  4. If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The
-//     client then lists the keys again. With etcd, the client would ask for the same events forever.
+//     client then lists the keys again. (A client of etcd would ask for the same events forever.)
 //
 // In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
 
@@ -163,7 +163,8 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		// Start the response only when its first part is ready, because a compaction may make the read fail before then.
+		// Start the response as late as possible. If a compaction makes the read fail before the first part is ready,
+		// the client then receives no partial response.
 		if out == nil {
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
@@ -272,8 +273,8 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add appends n bytes to the response. The callback must append these bytes to the given buffer, which has room for
-// them.
+// add appends n bytes to the response. It calls encode with a buffer that has room for n more bytes. encode must append
+// the bytes and return the extended buffer.
 func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.size += n
 	last := len(r.parts) - 1

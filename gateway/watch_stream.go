@@ -24,10 +24,10 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the Watch call's server stream. It is set only if the transport implements AsyncReceiver. It is
-	// reset to nil when the client half-closes the stream.
+	// underlying points to the gRPC stream of the Watch call. It is set only if the transport implements AsyncReceiver.
+	// It is reset to nil when the client half-closes the stream.
 	underlying *serverStream
-	// arrivals receives the stream's requests without blocking. It is nil if the transport does not support that.
+	// arrivals lets the stream poll for requests without blocking. It is nil if the transport does not support that.
 	arrivals transport.AsyncReceiver
 	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate
 	// goroutine then receives from the stream, and passes each request or error through these channels.
@@ -41,8 +41,7 @@ type watchStream struct {
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending. A busy stream uses the count to check for progress notifications only
-	// once in several calls.
+	// turn counts the calls of handlePending, which polls the progress ticker once in every deliveriesPerTick calls.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
@@ -196,8 +195,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is how many batches of events a busy stream sends between two checks of its progress ticker.
 const deliveriesPerTick = 16
 
-// handlePending sends the periodic progress notifications if they are due. If ws.woken is set, it also handles the
-// client's new requests, and returns an error if the RPC has ended or the server is stopping.
+// handlePending sends the periodic progress notifications if they are due. It then returns, unless ws.woken is set. A
+// woken stream handles the client's new requests, and fails if the RPC has ended or the server is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -402,25 +401,25 @@ const maxMergedBytes = 3 << 20
 func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
-	// begin is the index in m.events at which the revision being encoded starts. sizeBefore is the size of
-	// m.events[:begin], in bytes.
-	begin, sizeBefore := 0, 0
+	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
+	// bytes.
+	revStart, sizeBefore := 0, 0
 	for i, e := range d.Events {
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
-			begin, sizeBefore = len(m.events), size
+			revStart, sizeBefore = len(m.events), size
 		}
 		ev, err := ws.encodeEvent(w, e)
 		if err != nil {
 			return err
 		}
 		m.events = append(m.events, ev)
-		if size += len(ev); size > maxMergedBytes && begin > 0 {
-			current := slices.Clone(m.events[begin:])
-			m.events = slices.Delete(m.events, begin, len(m.events))
+		if size += len(ev); size > maxMergedBytes && revStart > 0 {
+			current := slices.Clone(m.events[revStart:])
+			m.events = slices.Delete(m.events, revStart, len(m.events))
 			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
 				return err
 			}
-			m.events, size, begin = append(m.events, current...), size-sizeBefore, 0
+			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
 		}
 	}
 	return ws.flushEvents(w, d.Revision)

@@ -27,21 +27,22 @@ var operations = map[string]operation{
 	"snapshot":        {3, restoreSnapshot},
 }
 
-// step is the result of one step of an operation.
+// A step holds the name, duration and failure count of one finished part of an [operation].
 type step struct {
 	name   string
 	took   time.Duration
 	failed int // the number of calls that failed from this step's start until the next step or the load's end
 }
 
-// step runs and times one step of an operation. Failed calls count against this step until the next step begins.
+// step runs and times one step of an operation. The step's result includes the number of calls that fail before the
+// next step begins.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// The step's failure count is the difference between two running totals. Subtract the current total here.
-	// settleFailures adds the later total when the next step begins or the load ends.
+	// Start the step's failure count at minus the current total. When the next step begins or the load ends,
+	// settleFailures adds the new total. That leaves the number of failures in between.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -65,8 +66,8 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures computes how many calls have failed since the latest step began, and stores the number in that step.
-// Call it only once per step.
+// settleFailures completes the failure count of the latest step. A second call for the same step would make the count
+// wrong.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()

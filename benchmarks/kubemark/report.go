@@ -134,8 +134,9 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
 }
 
-// decidingP99 returns the p99 latency to compare with an SLO's bound, and a label for it. For an SLO on requests, it
-// picks the kind of request with the highest p99. For pod startup, it returns the p99 over all pods.
+// decidingP99 returns the p99 latency that decides whether an SLO is met. For an SLO on requests, this is the highest
+// p99 of any kind of request. For pod startup, it is the p99 over all pods. The second result labels the latency in the
+// report.
 func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

@@ -79,8 +79,8 @@ func (w *watcher) follow() error {
 			w.eventArrival[mod] = now
 		}
 		if len(mods) == 0 {
-			// A response without events is a progress notification. It answers all pending progress requests, because
-			// kube-apiserver needs only the revision that it carries.
+			// A response without events is a progress notification. Count it as the answer to all pending progress
+			// requests. kube-apiserver needs only the notification's revision, not one answer per request.
 			for _, due := range w.progressDue {
 				w.progress.Took(due, now.Sub(due))
 			}
@@ -90,11 +90,11 @@ func (w *watcher) follow() error {
 	}
 }
 
-// askProgress sends a progress request. The request's latency is measured from due, its scheduled send time.
-func (w *watcher) askProgress(due time.Time) error {
+// askProgress sends a progress request that was scheduled for dueTime. The latency is measured from dueTime.
+func (w *watcher) askProgress(dueTime time.Time) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.progressDue = append(w.progressDue, due)
+	w.progressDue = append(w.progressDue, dueTime)
 	return w.stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 }
 
@@ -104,7 +104,8 @@ func (w *watcher) wroteAt(revision int64, due time.Time) {
 	w.writeDue[revision] = due
 }
 
-// match records the delivery latency of each write whose event has arrived.
+// match pairs each write with its event, and adds the delivery latency to r. It skips writes whose events have not
+// arrived.
 func (w *watcher) match(r *openloop.Recorder) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

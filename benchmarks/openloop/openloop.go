@@ -79,13 +79,12 @@ type Recorder struct {
 // NewRecorder returns a Recorder for the requests that are due in [from, to).
 func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to: to} }
 
-// Done records that the response to a request has just arrived. due is the time at which the request was scheduled to
-// be sent.
-func (r *Recorder) Done(due time.Time) { r.Took(due, time.Since(due)) }
+// Done records that the response to a request has just arrived. The request was scheduled to be sent at dueTime.
+func (r *Recorder) Done(dueTime time.Time) { r.Took(dueTime, time.Since(dueTime)) }
 
-// Took records the latency of a request. The first argument is the time at which the request was scheduled to be sent.
-func (r *Recorder) Took(due time.Time, took time.Duration) {
-	if due.Before(r.from) || !due.Before(r.to) {
+// Took records the latency of a request that was scheduled to be sent at dueTime.
+func (r *Recorder) Took(dueTime time.Time, took time.Duration) {
+	if dueTime.Before(r.from) || !dueTime.Before(r.to) {
 		return
 	}
 	r.mu.Lock()

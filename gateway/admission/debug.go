@@ -10,8 +10,11 @@ import (
 	"text/tabwriter"
 )
 
-// Handler serves a plain-text debug page. The page shows each concurrency limit ([gate]), the busy queues, the
-// estimated sizes of lists, and each [flow]. A flow is one client's requests for one resource.
+// Handler serves a plain-text debug page, which shows:
+//   - the concurrency limits
+//   - the busy queues
+//   - the estimated sizes of lists
+//   - each [flow], which is one client's requests for one resource
 func (l *Limiter) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {

@@ -1,7 +1,7 @@
 package admission
 
-// A Handoff collects the waiting requests to which a [gate] has just assigned seats. It lets these requests be resumed
-// outside the gate's lock. A Handoff belongs to one goroutine, which calls Notify after releasing all its locks.
+// A Handoff collects waiting requests that have just received their seats, so that they can be resumed outside the lock
+// of the [gate]. A Handoff belongs to one goroutine, which calls Notify after releasing all its locks.
 type Handoff struct {
 	first, last *waiter
 	finished    []*Ticket
@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the admission of the requests in h. Each request moves on to its next concurrency limit ([gate]), if
-// any. Once a request is admitted or refused, Notify passes its ticket to the callback given to [Ticket.Enqueue].
+// Notify resumes the requests in h. A request may still have to wait at another concurrency limit. Once a request is
+// admitted or refused, its ticket goes to the callback of [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

@@ -66,8 +66,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes seats at the request's remaining concurrency limits (see [gate]), in order and without waiting. It
-// reports whether the request has now passed all of them, and so is admitted.
+// tryGates takes seats at each [gate] that the request has yet to pass, in order and without waiting. It reports
+// whether the request has passed all gates and is admitted.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -82,7 +82,7 @@ func (v *Visit) tryGates() bool {
 	return true
 }
 
-// Leave releases the request's share of the concurrency limits (its seats). It may be called more than once, but not
+// Leave releases the request's seats, so that other requests can run. It may be called more than once, but not
 // concurrently.
 func (v *Visit) Leave() {
 	var h Handoff
@@ -108,9 +108,10 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits for a free CPU slot. The slots limit wide lists, which take more than one seat, to half of the
-// CPUs. The other half stays free for urgent requests. On success, the caller must call ReleaseProcessor before sending
-// data to the client.
+// AcquireProcessor waits for a free CPU slot. On success, the caller must call ReleaseProcessor before sending data to
+// the client.
+//
+// The slots keep large lists from using more than half of the CPUs. The other half stays free for urgent requests.
 //
 // REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {

@@ -192,9 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores the dryRun query parameter if a delete request has a body. This event shows no request
-	// body, but the audit policy may have omitted it. So trust the parameter only if the event has a response body,
-	// which proves that the policy records bodies.
+	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. This event shows no
+	// request body, but the audit policy may have omitted it. If the event has a response body, the policy does record
+	// bodies, so the request really had none.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -66,7 +66,7 @@ type changeStream struct {
 	received int64
 }
 
-// openChanges requests the changes since after.Revision. It returns once it has received their header, a
+// openChanges requests the changes that follow the given mark. It returns once it has received their header, a
 // [backup.ChangesHead].
 func openChanges(ctx context.Context, client backuppb.BackupClient, after backup.Mark, allowGap bool) (_ *changeStream, err error) {
 	ctx, cancel := context.WithCancel(ctx)

@@ -23,8 +23,8 @@ const (
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. A frozen member can
-	// use up two attempts: one on the open connection, and another if the Follower reconnects to the same member.
+	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. Two attempts are not
+	// enough, because both can go to the same frozen member: first on the open connection, then on a new one.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
@@ -203,7 +203,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return backup.Mark{}, err
 	}
 	defer changes.close()
-	// Adjust the time so that the new segment (a stored change set) sorts after the previous backup or segment.
+	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
 	// If nothing has changed, store a segment only once per idleInterval. Any change to keys or leases changes head.To.
 	// Any change to users, roles or alarms changes head.TablesSum.
@@ -242,8 +242,8 @@ func (s *segmenter) connect(ctx context.Context) error {
 	return err
 }
 
-// tryNextEndpoint closes the connection, so that the next [backup.Segment] is fetched over a new one. The next endpoint
-// is tried first. Reconnecting also replaces an expired token.
+// tryNextEndpoint closes the connection, and makes the next connection attempt start at the next endpoint. Reconnecting
+// also replaces an expired token.
 func (s *segmenter) tryNextEndpoint() {
 	s.disconnect()
 	s.firstEndpoint++

@@ -207,8 +207,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. Such a request is allowed. If it does come from a page
-	// of another site, the browser does not let that page read the response.
+	// An old browser may send neither Sec-Fetch-Site nor Origin. It is safe to allow such a request, because the
+	// browser does not let a page of another site read the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 
@@ -301,8 +301,7 @@ type problem struct {
 	code    int
 }
 
-// capture handles an error that the user can correct: it stores the error in p and returns nil. It returns any other
-// error unchanged.
+// capture stores err in p and returns nil if the user can correct the error. Otherwise it returns err unchanged.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

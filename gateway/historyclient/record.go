@@ -58,7 +58,7 @@ type Describer struct {
 	key string
 	// last is the version last passed to Describe.
 	last *historypb.Version
-	// lastKnown is set if Describer.last is a deletion, or if its value was decoded without an error.
+	// lastKnown is set if the content of Describer.last is known: either its value was decoded, or it is a deletion.
 	lastKnown bool
 }
 

@@ -81,8 +81,9 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: HashKV at exactly the compacted revision hashes the data as it was before the compaction. The migration's
-	// destination might never have held that data. So if revision <= compacted, hash the current state instead.
+	// NB: do not call HashKV at exactly the compacted revision. It would hash the data from before the compaction,
+	// which the migration's destination might never have held. If revision <= compacted, hash the cluster's current
+	// data instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})

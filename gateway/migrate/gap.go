@@ -16,8 +16,7 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the smallest value of gap.perRevision. The migration deletes up to gap.perRevision keys in each
-	// revision of a [gap].
+	// minDeletions is the lower bound of gap.perRevision, the number of keys to delete in each revision of a [gap].
 	minDeletions = 1000
 )
 
@@ -50,8 +49,8 @@ type gap struct {
 	end int64
 }
 
-// findGap returns the [gap], the revisions that the destination lacks and the source has already compacted. The gap may
-// be empty. findGap also schedules deletions for the destination's keys that are missing from the source's snapshot.
+// findGap returns the range of revisions that the source compacted before the destination received them. This [gap] may
+// be empty. findGap also schedules the deletion of keys that are in the destination but not in the source's snapshot.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -102,13 +101,13 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to finish the deletions before revision g.end. The migration later compacts at g.end to drop their
-	// tombstones, but a tombstone at exactly g.end would remain.
+	// Try to finish the deletions before revision g.end. The migration later compacts at g.end, and that compaction
+	// drops only the tombstones below g.end.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds to the batch the deletions that are planned for revisions below the given one. They remove keys that
-// the source no longer has (see [gap]). Call advance before adding the changes of the given revision.
+// advance adds the planned deletions to g.batch, and stops before the given revision. The deletions remove keys that
+// the source no longer has (see [gap]). Call advance before adding the changes of each revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {

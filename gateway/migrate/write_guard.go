@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// A lease expiry at the source does not count as a client write, because leases keep expiring for an hour after the
-// last kube-apiserver has stopped. It does no harm if such an expiry is not mirrored, because the lease will also
-// expire at the destination.
+// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. So the write guard does not
+// count an expiry as a client write. The migration can safely miss an expiry, because the same lease will also expire
+// at the destination.
 
 // A writeGuard detects clients' writes to the source cluster while [Finish] runs. All retries within Finish share one
 // guard.
@@ -51,7 +51,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 
 // writes summarizes the client writes that mirror.writesAfter has found at the source.
 type writes struct {
-	// head is the source's revision up to which writesAfter has looked for writes.
+	// head is the last revision of the source that writesAfter has searched for writes.
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
@@ -123,7 +123,8 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		leaseEnded[id] = r == nil // A lease whose remaining TTL is 0 has not ended: it has under a second left.
+		// Only a nil response means that the lease has ended. A TTL of 0 means that it has under a second left.
+		leaseEnded[id] = r == nil
 	}
 	return leaseEnded[id], nil
 }

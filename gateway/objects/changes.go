@@ -95,8 +95,8 @@ func (c *comparison) values(path string, before, after any) {
 // every item of the list has the field, and no two items have the same value in it.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// The lists method compares two lists item by item. It pairs the items by one of idFields, such as "name", and returns
-// false if none of these fields is usable.
+// lists compares two JSON arrays item by item. It pairs the items by one of idFields, such as "name". It returns false
+// if none of these fields is usable.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range idFields {
 		b, order, ok := byField(before, field)

@@ -89,8 +89,8 @@ type source struct {
 	// loggedNotAfter is the expiry time of the last certificate chain that was logged as expired. It prevents logging
 	// the same chain twice.
 	loggedNotAfter time.Time
-	// loggedNotBefore is the NotBefore time of the last certificate chain that was logged as not yet valid. It prevents
-	// logging the same chain twice.
+	// loggedNotBefore prevents logging twice that a certificate chain is not yet valid. It holds the NotBefore time of
+	// the last such chain.
 	loggedNotBefore time.Time
 	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
 	lastError string

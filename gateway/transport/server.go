@@ -120,8 +120,10 @@ type Server struct {
 
 	inputs, outputs sync.Pool
 
-	// handlers counts the running handlers. accepting counts the goroutines that may still add connections.
-	handlers, accepting sync.WaitGroup
+	// handlers counts the running handlers.
+	handlers sync.WaitGroup
+	// accepting is the number of goroutines that may still add connections.
+	accepting sync.WaitGroup
 	// stopping is closed when the server begins to stop, and stopped is closed when it has finished stopping.
 	stopping, stopped chan struct{}
 	stopOnce          sync.Once

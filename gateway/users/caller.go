@@ -108,7 +108,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member had no users or roles when it identified the caller, but has some now.
+// PredatesUsers reports whether the caller was identified before this member applied its first user or role. It returns
+// false if the member still has none.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

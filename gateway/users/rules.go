@@ -28,14 +28,14 @@ func Authenticated(by Caller) error {
 // Admin is a Rule that permits only administrators.
 func Admin(by Caller) error { return by.State.CheckAdmin(by.Identity) }
 
-// CheckRange checks that the caller may read the keys from key to end, or the one key if end is empty.
+// CheckRange checks that the caller may read the keys in [key, end). If end is empty, it checks only key.
 func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.Identity, key, end) }
 
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. If the permission was revoked during the request, Visible returns an
-// error. Returning only false would silently drop the key from the response, and leave the response incomplete.
+// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
+// request. Without that error, the client would take an incomplete response for a complete one.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -202,10 +202,10 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// This member's users and roles may be stale, and a stream cannot be retried once it has begun. So check a
-	// linearizable stream against the latest users and roles now.
+	// This member's users and roles may be stale, so check a linearizable stream against the latest ones. Do it now,
+	// because a stream cannot be retried once it has begun.
 	//
-	// Skip this if the member has no users yet. If users are added during the stream, RecheckStream repeats the check.
+	// A member without users skips the fetch. If users are added during the stream, RecheckStream checks again.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -215,8 +215,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream repeats the permission check if this member had no users at the time of CheckStream, but has
-// some now. Call it before each message of a streamed range.
+// RecheckStream repeats the permission check of CheckStream if this member has applied its first user or role since
+// then. Call it before each message of a streamed range.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

@@ -9,7 +9,8 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that scales with the store's size. Each of the following is limited separately:
+// recentLimit is a memory limit that scales with the store's size. The limit applies separately to each of these
+// caches:
 //   - the recent events of all keys ([window])
 //   - the recent events that are kept per resource, summed over all resources ([eventBuffer])
 //   - the newest versions that are remembered for PrevKv ([previousValues])

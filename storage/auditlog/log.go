@@ -44,8 +44,8 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the size at which an entry of the outbox is full. The outbox is the table from which other
-	// members copy audit requests. The same limit applies to an answer of Log.Outbox.
+	// maxEntryBytes is the size at which an outbox entry, or an answer of [Log.Outbox], is full. Other members copy
+	// audit requests from the outbox.
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
@@ -243,9 +243,10 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes the rows of audited requests, and one extra key-value pair, in one synced batch. For requests that this
-// member received directly, the pair is an entry of its outbox (see [Log.Outbox]). For requests copied from another
-// member, the pair records how far that member's outbox has been read.
+// commit writes the rows of audited requests in one synced batch. It adds key and value to the batch as one more row,
+// whose meaning depends on the origin of the requests:
+//   - If this member received them directly, the row is an entry of its outbox (see [Log.Outbox]).
+//   - If they were copied from another member, the row records how far that member's outbox has been read.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {

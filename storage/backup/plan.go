@@ -98,9 +98,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd finds the [Line] (an unbroken sequence of revisions) with the newest data, and returns its end. This is
-// normally the line of the most recent backup. But that backup may have come from a lagging member, so another line of
-// the same cluster can have newer data.
+// newestEnd returns the end of the [Line] that has the newest data. Normally that Line contains the most recent backup.
+// But if that backup came from a lagging member, another Line of the same cluster can have newer data.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -114,7 +113,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // sequence of revisions.
 type lineEnd struct {
 	Point
-	// plan restores the newest revision that is restorable from the backups and changes in the [Line].
+	// plan describes how to restore as much of the [Line] as its backups and changes allow.
 	plan *Plan
 	// hole is the range of missing revisions that keeps lineEnd.plan from reaching the newest revision. It is nil if
 	// the plan reaches that revision.
@@ -133,7 +132,7 @@ func (l *Line) end() lineEnd {
 
 // isBehind reports whether e has older data than other. It returns false if they belong to different clusters.
 //
-// REQUIRES: e's [Line] has the more recent backup of the two lines. A recent backup can still hold old data.
+// REQUIRES: the backup in e's [Line] was taken after the backup in the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove that data is older, because restoring a cluster lowers its revision. So
 	// require an earlier time too.
@@ -145,9 +144,9 @@ func (e lineEnd) isBehind(other lineEnd) bool {
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan that restores the state as of at.Revision, or as of at.Time if the revision is 0. A restore by
-// time is accurate to about a second. lineName may be empty if only one [Line] covers that revision or time.
-func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, error) {
+// At returns the plan that restores the state at target.Revision. If target.Revision is 0, it uses target.Time instead,
+// which is accurate to about a second. lineName may be empty if only one [Line] covers the target.
+func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
 		return nil, err
@@ -155,7 +154,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	var plans []*Plan
 	var names []string
 	for _, l := range lines {
-		p, err := c.lineAt(ctx, l, at)
+		p, err := c.lineAt(ctx, l, target)
 		if err != nil {
 			return nil, err
 		}
@@ -165,7 +164,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 	}
 	switch len(plans) {
 	case 0:
-		return nil, notCovered(lines, at)
+		return nil, notCovered(lines, target)
 	case 1:
 		return plans[0], nil
 	}
@@ -173,11 +172,11 @@ func (c *Catalog) At(ctx context.Context, lineName string, at Point) (*Plan, err
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 
-// lineAt returns a plan that restores the state at the given time or revision. The plan uses only files of l, which is
-// one unbroken sequence of revisions. lineAt returns nil if these files do not cover that point.
+// lineAt returns a plan that restores the state at the given time or revision, using only the files of one [Line]. It
+// returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Find the two consecutive steps (backups or segments) that enclose the requested time or revision. After a clock
-	// jump, several pairs may enclose the same time. In that case, choose the pair with the shortest interval.
+	// Find the last backup or segment at or before the requested time or revision. After a clock jump, a time can match
+	// several of them. In that case, choose the one that is closest in time to its successor.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -220,10 +219,10 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval between two steps (backups or segments) does not prove that the clock jumped. Some other step
-	// must also have a time that is out of order and falls inside this interval. That is either:
-	//   - an earlier step with a time after t, or
-	//   - a later step with a time before t.
+	// A long interval between two steps (backups or segments) does not prove that the clock jumped. So also look for a
+	// third step whose time is out of order. Its time must lie inside the interval, and it must be one of these:
+	//   - a step that precedes the interval in span.steps, but has a time after t
+	//   - a step that follows the interval in span.steps, but has a time before t
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -249,8 +248,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first [Segment] that continues from span.steps[i], or nil if there is none. Such a segment
-// contains the first revision after that step.
+// segmentAfter returns the first [Segment] that contains revision span.steps[i].Revision+1, or nil if there is none.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -263,7 +261,7 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev is at least the revision of span.steps[last], and at most that of the next backup or segment, if any.
+// REQUIRES: span.steps[last].Revision <= rev. If another step follows, rev <= span.steps[last+1].Revision.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

@@ -76,9 +76,10 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit. Above the
-	// limit, Do returns an [*UncountedError]. The caller then counts the keys and retries the request, which logs only
-	// their range or lease (see bulk.go).
+	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit.
+	//
+	// Above the limit, Do returns an [*UncountedError]. The caller must then count the keys and retry. The retry is
+	// logged as a bulk delete, which names only a key range or a lease (see bulk.go).
 	Listed int
 }
 
@@ -139,8 +140,9 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache of key metadata instead of updating it. A log entry with many keys would evict all cached
-		// keys anyway. After a bulk delete, the cache could still hold deleted keys.
+		// Clear the cache of key metadata instead of updating it key by key. If the entry has many keys, an update
+		// would evict every cached key anyway. If the entry has a bulk delete, an update could leave deleted keys in
+		// the cache.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -170,12 +172,12 @@ func (e *Evaluator) Applied() {
 	}
 }
 
-// mayAttach implements [scope]. It returns an error unless this group may attach keys to the lease with the given ID.
+// mayAttach implements [scope]. It checks that this group is allowed to attach keys to the lease.
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// This group may attach keys to the lease only if core has recorded the group as a user of the lease (see
-		// [Leases.Joined]). That record also proves that the lease exists. Adding the record requires a [MultiGroup].
+		// This group must join the lease before it attaches keys (see [Leases.Joined]). Joining changes the core group,
+		// so it requires a [MultiGroup]. If the group has joined, the lease is known to exist.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -230,8 +232,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It does nothing, because an Evaluator revokes only leases that are confined to the core
-// group (see mayRevoke). [MultiGroup] revokes all other leases.
+// revoked implements [scope]. It has nothing to record, because an Evaluator revokes a lease only if no group other
+// than core uses it (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

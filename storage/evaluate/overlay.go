@@ -194,9 +194,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Collect the unapplied keys from the overlay first, and then read the store. This order cannot miss a key,
-	// because a key leaves the overlay only after the store has it, and only this goroutine removes keys from the
-	// overlay.
+	// Read the overlay before the store, so that no key is missed. A key leaves the overlay only after the store has
+	// it. Only this goroutine removes keys from the overlay.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

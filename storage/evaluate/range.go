@@ -51,17 +51,17 @@ func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	return revisionView{state, rev}, nil
 }
 
-// Read answers a Range at r.Revision, which defaults to head, the current revision. The Result always reports head as
-// its revision.
+// Read answers a Range at r.Revision, which defaults to currentRev. The Result always reports currentRev as its
+// revision.
 //
-// REQUIRES: head is visible to clients, and every group that r touches has applied all changes up to head.
-func Read(ctx context.Context, state Reader, head int64, r *Range) (Result, error) {
-	src, err := viewAt(state, r.Revision, head)
+// REQUIRES: currentRev is visible to clients, and every group that r touches has applied all changes up to currentRev.
+func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result, error) {
+	src, err := viewAt(state, r.Revision, currentRev)
 	if err != nil {
-		return Result{Revision: head}, err
+		return Result{Revision: currentRev}, err
 	}
 	res, err := runRange(ctx, src, r)
-	res.Revision = head
+	res.Revision = currentRev
 	return res, err
 }
 
@@ -169,9 +169,10 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a range read visits before it yields the processor. Yielding keeps concurrent
-// writes fast. Go preempts a read only after several milliseconds. A write needs just 10 µs of work, but could wait for
-// such a preemption at every handoff between goroutines.
+// yieldEvery is the number of keys that a range read visits before it yields the processor.
+//
+// Yielding keeps concurrent writes fast. Without it, a read runs for several milliseconds until Go preempts it. A write
+// needs just 10 µs of work, but could wait that long each time it passes to another goroutine.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -20,8 +20,7 @@ import (
 // branches records which branch a transaction takes.
 type branches struct {
 	succeeded bool
-	// nested records the branches that nested transactions take. It has one element for each Txn op in this
-	// transaction's chosen branch, in order.
+	// nested has one element for each nested transaction in the chosen branch, in order.
 	nested []branches
 }
 
@@ -186,8 +185,8 @@ func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bo
 	if err := cur.Err(); err != nil || found {
 		return found && err == nil, err
 	}
-	// The range has no keys. A comparison of values is then false. Any other comparison treats the key's field
-	// as 0.
+	// The range has no keys. A comparison of values is then false. Any other comparison uses 0 as the version, revision
+	// or lease ID.
 	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result), nil
 }
 

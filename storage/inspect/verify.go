@@ -14,9 +14,10 @@ import (
 
 // Damage is an inconsistency in a data directory.
 type Damage struct {
-	// Group names the damaged group. It is empty if the damage is not specific to a group. The field What describes the
-	// damage.
-	Group, What string
+	// Group names the damaged group. It is empty if the damage is not specific to a group.
+	Group string
+	// What is a description of the damage.
+	What string
 }
 
 // Error describes the damage and the remedy.
@@ -155,9 +156,9 @@ func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	return reportUnknownRows(d.state, "the state database has", known, report)
 }
 
-// reportUnknownRows reports each group that has rows in db but is not in known. It reads only the first row of each
-// group. has is the start of each message, such as "the logs have".
-func reportUnknownRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, report func(Damage)) (err error) {
+// reportUnknownRows reports each group that has rows in db but is not in knownIDs. It reads only the first row of
+// each group. Each message begins with prefix, such as "the logs have".
+func reportUnknownRows(db *engine.DB, prefix string, knownIDs map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {
 		return err
@@ -166,13 +167,13 @@ func reportUnknownRows(db *engine.DB, has string, known map[mvcc.GroupID]bool, r
 	for ok := it.First(); ok; {
 		key := bytes.Clone(it.Key())
 		if len(key) < 2 {
-			report(Damage{"", fmt.Sprintf("%s a row with the invalid key %x", has, key)})
+			report(Damage{"", fmt.Sprintf("%s a row with the invalid key %x", prefix, key)})
 			ok = it.Next()
 			continue
 		}
 		id := mvcc.GroupID(key[0])<<8 | mvcc.GroupID(key[1])
-		if !known[id] {
-			report(unknownGroup(has+" rows", id))
+		if !knownIDs[id] {
+			report(unknownGroup(prefix+" rows", id))
 		}
 		if id++; id == 0 {
 			break

@@ -79,9 +79,10 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a member looks for an existing cluster when it first starts. The member often waits for
-// the whole timeout, because other members that are still starting accept connections but cannot answer yet. So the
-// timeout is short, as in etcd.
+// checkNewTimeout is how long a member looks for an existing cluster when it first starts.
+//
+// The timeout is short, as in etcd, because a member of a new cluster often waits for all of it. Its peers are still
+// starting: they accept connections, but cannot answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first
@@ -108,8 +109,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// The running cluster may have another ID than the flags imply, or may have removed this member. In either case,
-	// check whether this member should join that cluster instead of forming a new one.
+	// Check whether this member should join the running cluster instead of forming a new one. The check is needed if
+	// the cluster's ID does not match the flags, or if the cluster does not list this member.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
@@ -121,9 +122,6 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 
 // checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
 // cluster.
-//
-// It returns nil if this member and at least one other initial member are both unknown to the running cluster. These
-// members may really be forming a new cluster, and one misconfigured member must not keep them from starting.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -132,8 +130,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// The running cluster already has a member at this member's peer URL, and that member has served clients.
-			// So this member is not a new addition. Assume that the operator is replacing the whole cluster.
+			// A member with the same peer URL has already served clients in the running cluster. So the operator is not
+			// adding this member to that cluster. Assume that a new cluster is replacing the running one.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -145,6 +143,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
+		// The running cluster knows neither this member nor one of the other initial members. The two may really be
+		// forming a new cluster. One misconfigured member must not keep them from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",

@@ -67,8 +67,8 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken limits the retries of compareSelf in one case: the other members have already compacted the revision
-// that it wants to compare.
+// maxOvertaken limits how often compareSelf retries because the other members have already compacted the revision to
+// compare.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
@@ -100,8 +100,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Compare only the live keys with the members whose compacted revision differs from this member's. If that does
-		// not produce a majority that agrees, start over and wait for all members.
+		// Some members have a different compacted revision, so their checksums are not comparable. For these members,
+		// compare only the live keys. If there is still no agreeing majority, start over and wait for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -147,16 +147,15 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice as long to hash as this member needed, plus the request timeout. They started
-	// together with this member, so subtract the elapsed time when setting the timer.
+	// The other members get twice the time that this member took to hash, plus the request timeout. They started
+	// together with this member, so the timer covers only the time that remains.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Collect hashes until minAgreeing members agree, counting this member. The hash of a member with a different
-	// compacted revision is not comparable. Count such a member as agreeing for now; compareLive checks its live keys
-	// later.
+	// Collect hashes until minAgreeing members agree, including this member. If another member has a different
+	// compacted revision, its hash is not comparable. Assume for now that it agrees; compareLive checks it later.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

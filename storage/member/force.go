@@ -90,8 +90,8 @@ func (m *Member) mayBeOfOldCluster(id uint64) bool {
 		// assume that every peer belongs to the old cluster.
 		return true
 	}
-	// Suspect a peer whose ID is unknown here, both as a current and as a removed member. The old cluster may have
-	// added that peer while this member was down. ID 0 stands for an anonymous caller, which is allowed.
+	// If this member has never heard of the peer, the old cluster may have added the peer while this member was down.
+	// ID 0 is an exception: it stands for an anonymous caller, which is allowed.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

@@ -138,7 +138,8 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		wp.pending.add(done)
 		wp.releaseAnswers() // Answer the forwarded writes whose revisions this member has already applied.
 		if wp.stopCtx.Err() != nil {
-			wp.failAnswers() // The shutdown may have called failAnswers before these writes were added to wp.pending.
+			// The member is stopping, and may already have failed its pending writes. Fail the new ones too.
+			wp.failAnswers()
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// Limit the wait for the reply. A member that answers slowly, perhaps over a busy link, would be a slow
+	// Reject a member that does not reply within an election timeout. It may be behind a busy link, and would be a slow
 	// sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()

@@ -38,9 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like [Member.HashKV], but always hashes the versions that exist now. If the last compaction was at rev,
-// HashKV instead returns the checksum from before that compaction, until the member restarts. A restart does not change
-// hashNow's result.
+// hashNow is like [Member.HashKV], but always hashes the versions that exist now. It never returns the checksum from
+// before a compaction, so a restart does not change its result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -62,8 +61,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// Wait until the scrubber has deleted the compacted versions. Before it deletes them, it saves a
-			// [mvcc.HashTail] in scrubber.tail, which can compute the checksum from before the compaction.
+			// The checksum from before the compaction is computed from a [mvcc.HashTail]. The scrubber saves one in
+			// scrubber.tail while it handles the compaction, so wait until the scrubber has finished.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}

@@ -25,7 +25,8 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// As in OpenDataDir, inspect the directory twice: before touching the LOCK file, and again under the lock.
+	// Inspect the directory before touching the LOCK file, so that a foreign directory stays untouched. Inspect it
+	// again under the lock, because it may have changed meanwhile.
 	if err := d.loadExistingVersion(); err != nil {
 		return nil, err
 	}

@@ -18,8 +18,8 @@ import (
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts limits how long the leader keeps log entries for a silent replica that is catching up from
-	// a snapshot. The unit is election timeouts.
+	// laggardSilenceTimeouts is a number of election timeouts. If a replica stays silent for that long while it catches
+	// up from a snapshot, the leader stops keeping log entries for it.
 	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
@@ -88,10 +88,9 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 
 // end records the outcome of an attempt to send a snapshot to the lagging replica l.
 //
-// It returns the number of consecutive failures that led up to this outcome, including this attempt if it failed. The
-// news result reports whether the outcome is worth logging: a success after a failure, or an error that differs from
-// the previous one.
-func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
+// It returns the number of consecutive failures that led up to this outcome, including this attempt if it failed.
+// shouldLog is true for a success after a failure, and for an error that differs from the previous one.
+func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	if err == nil {
@@ -100,10 +99,10 @@ func (ls *laggards) end(l *laggard, err error) (failures int, news bool) {
 		}
 		return failures, failures > 0
 	}
-	news = l.reason != err.Error()
+	shouldLog = l.reason != err.Error()
 	l.state, l.reason = laggardFailed, err.Error()
 	l.failures++
-	return l.failures, news
+	return l.failures, shouldLog
 }
 
 // isKept reports whether the leader is still sending a snapshot to the lagging replica l, and still retains the log
@@ -114,7 +113,8 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether l's snapshot is the most recent one that raft has requested for that replica.
+// isLast reports whether the snapshot for replica l is still the latest one. It returns false if raft has since
+// requested another snapshot for the same replica.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -142,8 +142,9 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for replica id was sent in the given term and failed. If so, that
-// member cannot become the sequencer soon (see [handover.canBeSequencer]).
+// needsSnapshot reports whether the last attempt to send a snapshot to member id failed. It considers only attempts in
+// the given raft term. After such a failure, the member cannot become the sequencer soon (see
+// [handover.canBeSequencer]).
 //
 // A snapshot that is still being sent does not count. During the transfer, the receiver itself reports that it cannot
 // be the sequencer (see serveAppliedIndexes).

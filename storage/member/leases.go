@@ -18,8 +18,8 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	// pauseMu guards released, and serializes the pausing of lease expiry. Take it before the locks of Member.records
-	// and the Lessor.
+	// pauseMu guards leases.released, and serializes the pausing of lease expiry. Take it before the locks of
+	// Member.records and the Lessor.
 	pauseMu sync.Mutex
 	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
 	released bool

@@ -36,8 +36,9 @@ const (
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
-	// methodFormats asks a member for the newest format level that it can read. If the request carries a higher level
-	// than the member's data directory has, the member records that level there. It may be called on any member.
+	// methodFormats asks a member for the newest format level that it can read. The request may also carry a level. The
+	// member then raises the level of its data directory to at least that value. methodFormats may be called on any
+	// member.
 	methodFormats
 	// methodTime asks a member for its current time. It may be called on any member.
 	methodTime
@@ -91,8 +92,8 @@ func toRemote(err error) error {
 	return &peer.RemoteError{Message: err.Error()}
 }
 
-// fromRemote converts the error of a call to another member into a local error. It decodes the result of toRemote, and
-// maps transport failures to errors of package group.
+// fromRemote converts the error of a peer RPC into a local error. It decodes the result of toRemote, and maps transport
+// failures to errors of package group.
 func fromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {

@@ -27,8 +27,7 @@ type tokenKeys struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
 	own []tokenKey
-	// others maps a peer's member ID to the token keys last received from that peer. The peer's signing key comes
-	// first.
+	// others holds the token keys last received from each peer, by member ID. A peer's signing key comes first.
 	others map[uint64][][]byte
 }
 
@@ -102,8 +101,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key. If so,
-// all members support such keys, including members that join later.
+// HaveTokenKeys reports whether each member may sign auth tokens with its own key. This depends on the cluster's format
+// level. If the result is true, every current and future member supports per-member keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
 // loop renews this member's keys, and fetches the keys of the other members. It also fetches each member's

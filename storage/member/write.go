@@ -35,11 +35,12 @@ type writePath struct {
 // Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
 // error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// If the caller has checked the request against a table of records, such as the auth table, it passes that table's
-// version in checked. Do fails with [evaluate.ErrRecordsChanged] if the table had a newer version before the call. A
-// change during the call might go undetected; the request then counts as having run before that change.
-func (m *Member) Do(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
-	return m.writes.do(ctx, op, checked)
+// The caller may have checked the request against a table of records, such as the auth table. checkedVersion is the
+// table version that it used. Do fails with [evaluate.ErrRecordsChanged] if the table already had a newer version
+// before the call. A change during the call might go undetected; the request then counts as having run before that
+// change.
+func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
+	return m.writes.do(ctx, op, checkedVersion)
 }
 
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {

@@ -15,8 +15,8 @@ import (
 // Call [Adopt] before the replay, to prepare the backup's state. After [Replay.Finish], call Adopt again with the new
 // revision. The replay must run before the raft logs are created.
 type Replay struct {
-	// rows is the batch writer for the replayed versions. It also counts the bytes written to each group. The method
-	// [Replay.stores] adds each count to the group's Applied.Written.
+	// rows writes the replayed versions in batches, and counts the bytes written to each group. [Replay.stores] adds
+	// each count to the group's Applied.Written.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -39,10 +39,11 @@ func (r *Replay) Version(v *Version) error {
 	return nil
 }
 
-// Moment stores m.Time as the time of revision m.Revision. It does so in every group, because readers look up a
-// version's time in the version's own group, and m does not name that group.
+// Moment records that revision m.Revision was made at m.Time.
 func (r *Replay) Moment(m Moment) error {
 	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
+	// Store the time in every group. Readers look for it in the group that the revision changed, and m does not name
+	// that group.
 	for _, g := range r.rows.groups {
 		if err := r.rows.set(g.timeKey(nil, m.Revision), row); err != nil {
 			return err
@@ -110,7 +111,7 @@ func (r *Replay) Compact(ctx context.Context, rev int64) error {
 	return ctx.Err()
 }
 
-// stores opens and returns the store of each group. It first commits the pending rows.
+// stores commits the pending rows, and then opens the Store of each group.
 func (r *Replay) stores() (stores []*Store, err error) {
 	db := r.rows.db
 	if err := r.rows.commit(); err != nil {
@@ -165,8 +166,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay. It deletes the outdated rows that attach keys to leases. If a key's lease is missing
-// from the store, Finish adds it from laterLeases, provided that it is listed there.
+// Finish completes the replay. It deletes the outdated rows that attach keys to leases. If a key refers to a lease that
+// the store lacks, Finish looks for that lease in laterLeases and adds it.
 func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

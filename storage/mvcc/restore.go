@@ -112,18 +112,18 @@ func (r *Restore) commit() error {
 // Finish completes the restore and flushes it to disk. It deletes stale lease attachments, and sets every group to the
 // given revision.
 //
-// compacted is the compacted revision of the restored data. scrubbed is the revision up to which compacted versions are
-// already deleted. Both may be 0.
+// The restored data was last compacted at compactedRev. Its compacted versions are already deleted up to scrubbedRev.
+// Both may be 0.
 //
-// REQUIRES: scrubbed <= compacted <= revision, and no version is above revision.
-func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
+// REQUIRES: scrubbedRev <= compactedRev <= revision, and no version is above revision.
+func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 	if revision > MaxImported {
 		return fmt.Errorf("mvcc: cannot restore data at revision %d: the revision is too high", revision)
 	}
-	if revision < r.last.Main || scrubbed > compacted || compacted > revision {
+	if revision < r.last.Main || scrubbedRev > compactedRev || compactedRev > revision {
 		return fmt.Errorf("mvcc: cannot restore data with inconsistent revisions: current=%d, compacted=%d, "+
 			"physically compacted=%d, newest write=%d",
-			revision, compacted, scrubbed, r.last.Main)
+			revision, compactedRev, scrubbedRev, r.last.Main)
 	}
 	for _, g := range r.groups {
 		// Commit the pending batch first, because r.attach reads the restored rows from the database.
@@ -135,13 +135,13 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 		}
 		applied := Applied{Revision: revision, Written: r.written[g]}
 		err := r.set(g.metaKey(metaApplied), applied.encode())
-		if scrubbed > 0 {
-			err = errors.Join(err, r.set(g.metaKey(metaScrubbed), encodeRevision(scrubbed)))
+		if scrubbedRev > 0 {
+			err = errors.Join(err, r.set(g.metaKey(metaScrubbed), encodeRevision(scrubbedRev)))
 		}
 		if g == CoreGroup {
 			err = errors.Join(err, r.set(g.metaKey(metaClosed), encodeRevision(revision)))
-			if compacted > 0 {
-				err = errors.Join(err, r.set(g.metaKey(metaCompacted), encodeRevision(compacted)))
+			if compactedRev > 0 {
+				err = errors.Join(err, r.set(g.metaKey(metaCompacted), encodeRevision(compactedRev)))
 			}
 		}
 		if err != nil {
@@ -158,9 +158,8 @@ func (r *Restore) Finish(revision, compacted, scrubbed int64) error {
 	return nil
 }
 
-// attach finishes restoring the lease attachments ('a' rows) of group g. It deletes an attachment if the key no longer
-// exists or no longer has that lease. For each lease that still has keys in g, it records in the core group that g uses
-// the lease (a 'j' row).
+// attach finishes restoring the rows that attach the keys of group g to leases. It deletes a row if the key no longer
+// exists or no longer has that lease. It also records in the core group which leases still have keys in g.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
@@ -178,8 +177,9 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the stale lease attachments ('a' rows), and calls fn with the lease of each remaining
-// attachment. An attachment is stale if its key has since been deleted or detached from the lease.
+// settleAttachments examines the rows that attach keys to leases. It deletes a row if the key has since been deleted or
+// detached from the lease. For each remaining row, it calls fn with the lease ID.
+//
 // REQUIRES: the restored rows are committed.
 func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)

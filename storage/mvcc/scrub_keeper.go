@@ -17,16 +17,17 @@ type Keeper interface {
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd returns the last revision of the batch that starts at rev. The scrub uses it to split a round (see
-	// BeginRound) into batches. Within a batch, Keep receives the versions in key order, and each key's versions newest
-	// first.
+	// BatchEnd returns the last revision of the batch that starts at rev. The scrub calls it to split the revisions of
+	// [Keeper.BeginRound] into batches.
+	//
+	// Within a batch, Keep receives the versions in key order. The versions of one key arrive newest first.
 	BatchEnd(rev int64) (last int64)
 	// Wants reports whether to keep a version of key. freedAt is the lowest compaction revision that frees the
 	// version. For a put, this is the revision of the key's next change. For a tombstone, it is the tombstone's
 	// revision plus one.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives a version. record is the version's encoded metadata and value (its 'k' row), and is empty for a
-	// tombstone. key and record are valid only during the call.
+	// Keep receives one version of a key. The record slice holds the version's encoded metadata and value, and is empty
+	// for a tombstone. Both slices are valid only during the call.
 	Keep(key []byte, rev Revision, record []byte)
 	// EndRound ends a round. By then, Keep has received every version that a compaction at the given revision would
 	// delete. The scrub may delete these versions as soon as EndRound returns. To avoid losing them, the Keeper must
@@ -79,8 +80,8 @@ func (s *Store) FillNewer(all []KeyRevision) error {
 	return nil
 }
 
-// DecodeVersion decodes a version of a key from the arguments of [Keeper.Keep]. record holds the version's encoded
-// metadata and value (its 'k' row). The result aliases key and record.
+// DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the key and record
+// slices.
 func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
 	err = v.set(rev, key, record)
 	return v, err

@@ -27,11 +27,11 @@ type Store struct {
 	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
 	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set if the deletion of compacted versions is only partway through the revision
-	// [Store.Scrubbed]. A revision with very many changes takes several steps to scrub (see scrublong.go).
+	// partlyScrubbed is set while the revision in Store.scrubbed still has compacted versions to delete. This happens
+	// if a revision has so many changes that Scrub needs several steps for it (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once [Store.Scrub] has finished any deletion of compacted versions that an earlier process left
-	// incomplete. Guarded by scrubMu.
+	// resumed is false until [Store.Scrub] has revisited the last scrubbed revision. An earlier process may have
+	// stopped before it had deleted all compacted versions of that revision. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
 	// no limit. Scrub adjusts the limit so that a round copies at most Keeper.MaxRoundBytes to the history.
@@ -39,11 +39,14 @@ type Store struct {
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount lets readers and Scrub detect that a snapshot has replaced the store's rows. [Ingest.Commit]
-	// increments it under scrubMu, after updating Store.bulk and before replacing the rows.
+	// ingestCount counts the snapshots that have replaced the store's rows. Readers and Scrub load it before and after
+	// their work, to detect a concurrent snapshot.
+	//
+	// [Ingest.Commit] first updates Store.bulk, then increments ingestCount, and then replaces the rows. It holds
+	// scrubMu for the increment.
 	ingestCount atomic.Int64
-	// beforeViewHook is for tests, and may be nil. Store.view calls it between loading the pending BulkDeletes and
-	// opening the iterator.
+	// beforeViewHook is a test hook, and may be nil. Store.view loads the pending BulkDeletes, calls the hook, and then
+	// opens the iterator.
 	beforeViewHook func()
 	// keeper receives the compacted versions that Scrub is about to delete. It is nil until SetKeeper is called.
 	keeper Keeper
@@ -51,8 +54,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, changing this field requires commitMu. As an exception,
-	// the applying goroutine can change it while holding only scrubMu.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, a goroutine must hold commitMu to change this field.
+	// The applying goroutine may hold scrubMu instead.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
@@ -63,7 +66,7 @@ type Store struct {
 	// keys or applying a large log entry.
 	worked atomic.Int64
 
-	// applied records how far the log has been applied. The applying goroutine owns it.
+	// applied is the position of the last applied log entry. The applying goroutine owns it.
 	applied Applied
 	// decided is the revision of the last compaction applied from the raft log. That compaction might not have taken
 	// effect yet (see DeferCompactions). The applying goroutine owns this field.
@@ -74,10 +77,11 @@ type Store struct {
 	// (see staged.go). The applying goroutine owns this field.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is the highest revision written so far for a partly applied long entry (see [Store.IsLong]), or 0. It
-	// is an in-memory copy of the metaUnfinished row. The applying goroutine owns it.
+	// unfinished tracks a log entry that is being written in several batches (see [Store.IsLong]). It holds the highest
+	// revision written so far, or 0 if there is no such entry. It is an in-memory copy of the metaUnfinished row. The
+	// applying goroutine owns it.
 	unfinished int64
-	// longBytes is the threshold for long entries: an entry is long if its effects exceed this size. See SetLongBytes.
+	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
 	// deferred is set by DeferCompactions. A compaction then takes effect when Compact is called, instead of when its
 	// log entry is applied.
@@ -158,8 +162,8 @@ func (s *Store) Compact(rev int64) {
 	}
 }
 
-// WorkDone returns a counter that shows that a long operation is making progress. Two operations increase it: counting
-// keys for a bulk delete, and applying a log entry in several batches.
+// WorkDone returns a progress counter for long operations. The counter increases while the store counts the keys of a
+// bulk delete, or applies a log entry in several batches.
 func (s *Store) WorkDone() int64 { return s.worked.Load() }
 
 // Group returns the store's group.
@@ -180,9 +184,9 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the last decision, which is an entry in the core group's log that decides a multi-group change.
-// The results are the decision's ID and its encoded effects on the groups other than core (see [Batch.SetDecision]).
-// The ID is 0 if there has been no decision.
+// Decision returns the last multi-group change that the core group has committed. It returns the change's ID, and its
+// encoded effects on the groups other than core (see [Batch.SetDecision]). The ID is 0 if there has been no such
+// change.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {
@@ -231,7 +235,7 @@ func (s *Store) DurableApplied() (Applied, error) {
 	return a, err
 }
 
-// checkRevision returns an error unless a read at rev may be served.
+// checkRevision returns an error if rev is in the future or has been compacted.
 func (s *Store) checkRevision(rev int64) error {
 	if rev > s.Revision() {
 		return ErrFutureRevision
@@ -262,8 +266,7 @@ func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 // exists.
 func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(key, maxRevision) }
 
-// HeadAt returns the key's version at main revision rev without its value. ok reports whether the
-// key existed.
+// HeadAt returns the metadata that key had at main revision rev. ok reports whether the key existed then.
 func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
 	return h, ok, err
@@ -283,7 +286,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	var keyBuf, upperBuf [256]byte
 	seek := s.group.dataSeek(keyBuf[:0], key, rev)
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// Append another 0x00, which turns the bound into dataPrefix(key+"\x00"). That is the first engine key after all
+	// Extend the upper bound from dataPrefix(key) to dataPrefix(key+"\x00"), which is the first engine key after all
 	// versions of key.
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)

@@ -21,8 +21,8 @@ const (
 	maxFrameBytes = 1 << 20
 	// maxMessageBytes limits the size of a gRPC message.
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
-	// maxRecordHead is the maximum size of a record without its payload: the kind, an ID, the method and code bytes,
-	// and a length.
+	// maxRecordHead is the maximum size of a record's header. The terms of the sum are the kind, the ID, one byte each
+	// for the method and the error code, and the payload's length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
 	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
 	// reference.
@@ -43,14 +43,15 @@ const (
 // record is one item of a frame, such as a raft message, a call or a reply. A frame is one gRPC message.
 type record struct {
 	kind byte
-	// method is the method of a call. In a recordFailure, it is the type of the error (failure.class).
+	// method identifies the RPC to call. A record of kind recordFailure uses this field for the type of the error
+	// instead (see failure.class).
 	method byte
 	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte
 	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
-	// call is the pending call that this record will send. It is set while a recordCall is queued.
+	// call is the pending RPC to which this record belongs. It is set while a record of kind recordCall is queued.
 	call *pendingCall
 }
 

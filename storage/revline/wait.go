@@ -111,15 +111,15 @@ func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, f
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled reports whether the given groups have applied every revision that was handed out to them, up to and
-// including the given revision. It returns false if this member is not the sequencer.
+// IsSettled reports whether the given groups have applied all their changes at or below revision. It returns false if
+// this member is not the sequencer.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until the given groups have applied all their assigned revisions at or below revision. It returns
+// WaitSettled blocks until the given groups have applied all their changes at or below revision. It returns
 // ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
@@ -131,16 +131,15 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether this member, a former sequencer, has applied every change in the given groups up
-// to the given revision.
+// HasAppliedOwnChanges reports whether the given groups have applied all their changes at or below revision. It is for
+// a member that has stopped being the sequencer, and returns false while the member still has that role.
 //
-// It returns false while the member is still the sequencer. It also returns false if the revision might come from a
-// later sequencer (see Line.ownRevision).
+// It also returns false if revision is above Line.ownRevision, because a later sequencer might have assigned it.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Later sequencers hand out only revisions above l.ownRevision. So if a change at or below l.ownRevision is
-	// unapplied, this member handed out its revision, and outstandingLocked finds it.
+	// Later sequencers hand out only revisions above l.ownRevision. So up to l.ownRevision, every unapplied change
+	// comes from this member, and outstandingLocked knows about it.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

@@ -20,9 +20,9 @@ type Config struct {
 	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// Begun is called when an epoch begins. Ended is called when it ends. Both are optional, and must not block or
-	// call the Sequencer.
+	// Begun is an optional callback for the start of an epoch. It must not block or call the Sequencer.
 	Begun func(epoch uint64)
+	// Ended is an optional callback for the end of an epoch. It must not block or call the Sequencer.
 	Ended func()
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -59,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed a completion in each group that lacks its part of the
-	// last multi-group change. Until then, pendingCompletions may be 0 although some parts are missing.
+	// completionsProposed is set once the sequencer has proposed all missing parts of the last multi-group change.
+	// Until then, pendingCompletions may be 0 although some parts are missing.
 	completionsProposed bool
 	queue               []*call
 	round               *round
@@ -82,8 +82,8 @@ func New(cfg Config) *Sequencer {
 	return &Sequencer{cfg: cfg}
 }
 
-// Start sets the groups, which must be in the same order as in the [revline.Line]. It must be called before any other
-// method.
+// Start gives the Sequencer its raft groups. Their order must match the order in the [revline.Line]. Start must be
+// called before any other method.
 func (s *Sequencer) Start(groups []*group.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,9 +120,10 @@ func (s *Sequencer) SetLeaderTerm(term uint64) {
 	}
 }
 
-// Fenced records that the group at index i has applied an epoch's fence. The fence is a log entry that makes the group
-// drop any further entries of earlier epochs. lastCompleted is the ID of the last multi-group change that the group has
-// completed.
+// Fenced records that s.groups[i] has applied the fence of the given epoch. After this log entry, the group drops all
+// entries of earlier epochs.
+//
+// lastCompleted is the ID of the last multi-group change that the group has applied.
 func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -197,8 +198,8 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		// s.epoch has already ended, so it cannot begin. The sequencer cleans up once a group applies the first entry
-		// of a newer epoch (see [Sequencer.Fenced]).
+		// Another sequencer has taken over before s.epoch could begin. [Sequencer.Fenced] cleans up once a group
+		// applies the first entry of a newer epoch.
 		return
 	}
 	s.begun = true

@@ -123,7 +123,7 @@ func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*s
 	return found, nil
 }
 
-// foundJSON is one object of the JSON output. Programs parse it, so fields may only be added.
+// foundJSON is one object of the JSON output. Programs parse the output, so do not rename or remove fields.
 type foundJSON struct {
 	Key       string    `json:"key,omitempty"`
 	Resource  string    `json:"resource,omitempty"`

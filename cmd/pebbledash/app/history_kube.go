@@ -104,7 +104,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Send FieldChanged even if it is false, because members of an older release reject this field.
+		// Make the request fail on members of an older release. They reject FieldChanged, so send that field even if
+		// its value is false.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -13,8 +13,8 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some of them only report a client's mistake. The code passes LevelInfo,
-	// which libraryHandler lowers to LevelDebug.
+	// Some of gRPC's errors only report a client's mistake, so they belong at debug level. libraryHandler lowers
+	// LevelInfo to that level.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }

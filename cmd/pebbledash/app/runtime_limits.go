@@ -34,9 +34,10 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake keeps the Go runtime's monitor thread (sysmon) from going to sleep. This saves CPU: sysmon polls
-// only every 10 ms if it stays awake, but every 20 µs when it has just been woken. Each sync of the raft log would wake
-// a sleeping sysmon. See package sysmon.
+// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake.
+//
+// If sysmon sleeps, each sync of the raft log wakes it, and it then polls every 20 µs. If it stays awake, it slows down
+// to one poll every 10 ms. See package sysmon.
 func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })
@@ -74,8 +75,8 @@ const (
 	minCacheMiB   = 8
 	minTableMiB   = 4
 	// memTables is how many memtables to reserve memory for. Each takes --memtable-mib.
-	//   - Two are for the state database. If Pebble needs more, it takes the memory from the block cache.
-	//   - Four are for the raft log, in case it has the older format that is stored in Pebble.
+	//   - The state database gets two. If Pebble needs more, it takes the memory from the block cache.
+	//   - The raft log gets four, because a log in the older format is a Pebble database too.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

@@ -78,10 +78,10 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Remember the fully qualified domain that had records for this service. If the lookup of the other service
-		// fails, the loop below retries it in that domain. Ignore a domain that does not begin with cfg.SRV, because a
-		// CNAME can lead to an unrelated domain.
+		// Remember the fully qualified domain that had records. If the lookup of the other service fails, the loop
+		// below retries it in that domain.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
+		// A CNAME can lead to an unrelated domain, so accept only a domain that begins with cfg.SRV.
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
 			domain = rooted
 		}
