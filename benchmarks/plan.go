@@ -38,8 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds, if positive, makes the mode "compare" load one server at a time, and repeat each measurement this many
-	// times. If rounds is 0, all servers are loaded at the same time.
+	// rounds is how often the mode "compare" repeats each measurement. If it is positive, the servers are measured one
+	// at a time. If it is 0, they are all measured at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
@@ -63,9 +63,9 @@ type plan struct {
 	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
-	// revisions is the number of versions that the mode "compaction" writes and then compacts.
+	// revisions is how many puts the mode "compaction" makes before it compacts their versions.
 	revisions int
-	// puts is the number of puts in runSteady.
+	// puts is how many puts the mode "compaction" sends to measure write amplification.
 	puts int
 	// kills is the number of times that the leader is killed.
 	kills int
@@ -75,8 +75,8 @@ type plan struct {
 	// If find is set, the mode "mix" searches for the largest number of nodes at which the p99 latency stays within
 	// mixLimit. The search starts at nodes[0].
 	find bool
-	// overrides enables a second run against each server. In that run, events, leases and pods (ownGroups) each have
-	// their own address, as with kube-apiserver's --etcd-servers-overrides.
+	// If overrides is set, each server is measured a second time, with a separate address each for events, leases and
+	// pods (ownGroups). This imitates kube-apiserver's --etcd-servers-overrides.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -90,7 +90,7 @@ type plan struct {
 
 // mode is one benchmark: the function that measures the servers, and its default settings.
 type mode struct {
-	// run runs the benchmark once against each server. turns has one element per server.
+	// run runs the benchmark once against each server. It gets one [turn] per server.
 	run func(ctx context.Context, turns []*turn) error
 	plan
 }
@@ -311,8 +311,7 @@ func withOverrides(peers []peer) []peer {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
-			// The last server in the list is the baseline for all ratios. Keep the variant without overrides in that
-			// position.
+			// The last server in the list is the baseline for all ratios, so the unchanged server must stay last.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

@@ -14,11 +14,11 @@ const (
 	minCopyBytesPerSecond = 256 << 10
 )
 
-// newCopyGuard returns a function to call before sending each chunk of a backup or snapshot. The function
-// returns an error if the copy has exceeded its time limit, or if the user is no longer an administrator.
-// The time limit grows with size, the total number of bytes.
-func (m *stallMonitor) newCopyGuard(by Caller, method string, size int64) (mayContinue func() error) {
-	began, limit := m.clock.Now(), copyGrace+time.Duration(size/minCopyBytesPerSecond)*time.Second
+// newCopyGuard returns a function to call before sending each chunk of a backup or snapshot. The function returns an
+// error if the copy has exceeded its time limit, or if the user is no longer an administrator. The time limit grows
+// with totalBytes.
+func (m *stallMonitor) newCopyGuard(by Caller, method string, totalBytes int64) (mayContinue func() error) {
+	began, limit := m.clock.Now(), copyGrace+time.Duration(totalBytes/minCopyBytesPerSecond)*time.Second
 	return func() error {
 		if m.clock.Since(began) <= limit {
 			return by.Recheck(users.Admin)

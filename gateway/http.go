@@ -97,7 +97,7 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serveGRPCOverHTTP serves a gRPC call on a connection that connmux has given to net/http.
 func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
-	// grpc-go's ServeHTTP does not run the tap handler, so call s.tap here.
+	// grpc-go's ServeHTTP does not run Server.tap, the check that every call must pass first. So run it here.
 	md := metadata.MD{}
 	for name, values := range r.Header {
 		md.Set(name, values...)
@@ -108,7 +108,9 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Grpc-Message", status.Convert(err).Message())
 		return
 	}
-	s.inner.ServeHTTP(w, r) // Do not use s.grpc here: its GracefulStop cannot drain a ServeHTTP call.
+	// Use the second gRPC server. The main one, s.grpc, is stopped with GracefulStop, which cannot drain a ServeHTTP
+	// call.
+	s.inner.ServeHTTP(w, r)
 }
 
 // ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name

@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the calls that were waiting for an admission seat, and got one when a read of this batch finished.
-	// They still have to be woken, which [readBatch.notify] does.
+	// handoff holds the waiting calls to which this batch's finished reads have passed their admission seats.
+	// [readBatch.notify] wakes these calls.
 	handoff admission.Handoff
 }
 
@@ -85,7 +85,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify tells the calls in b.handoff that they have been admitted.
+// notify wakes the waiting calls to which this batch's finished reads have passed their admission seats.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

@@ -43,9 +43,9 @@ func (s *store) patiently(ctx context.Context, endpoints []string, args ...strin
 	}
 }
 
-// memberID returns the ID of the first member for which matches returns true. The name passed to matches is empty for a
-// learner that has not started.
-func (s *store) memberID(ctx context.Context, endpoints []string, matches func(name string, learner bool) bool) (string, error) {
+// memberID returns the ID of the first member that satisfies the predicate. A learner that has not started has an empty
+// name.
+func (s *store) memberID(ctx context.Context, endpoints []string, predicate func(name string, learner bool) bool) (string, error) {
 	out, err := s.etcdctl(ctx, endpoints, "member", "list", "--write-out=json")
 	if err != nil {
 		return "", err
@@ -61,7 +61,7 @@ func (s *store) memberID(ctx context.Context, endpoints []string, matches func(n
 		return "", err
 	}
 	for _, m := range list.Members {
-		if matches(m.Name, m.IsLearner) {
+		if predicate(m.Name, m.IsLearner) {
 			return strconv.FormatUint(m.ID, 16), nil
 		}
 	}

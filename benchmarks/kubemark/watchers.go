@@ -27,7 +27,7 @@ type podWatcher struct {
 
 	// Only the watcher's goroutine accesses the following maps.
 	seen    map[string]time.Time // maps the UID of each pod that is not yet running to the time it was first seen
-	counted map[string]bool      // UIDs of the pods that are included in the running counter
+	counted map[string]bool      // UIDs of the pods that podWatcher.running counts
 }
 
 func newPodWatcher() *podWatcher {

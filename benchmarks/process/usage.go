@@ -102,7 +102,7 @@ func (s *Server) proc(name string) string {
 	return filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), name)
 }
 
-// field returns the number that follows name at the start of a line.
+// field finds the line of text that starts with the given name, and returns the number after that name.
 func field(text []byte, name string) (int64, error) {
 	for line := range bytes.Lines(text) {
 		rest, ok := bytes.CutPrefix(line, []byte(name))

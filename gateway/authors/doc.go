@@ -12,7 +12,7 @@
 //  3. If a request matches a change's key and time, its sender counts as an author, unless other evidence
 //     rules the request out. So if two requests fit equally well, both senders are shown.
 //  4. Author.Exact is set only if the response to the request identifies the new version or the deleted
-//     object. For a patch that is not enough, because a patch that changes nothing returns the existing
+//     object. A patch needs more evidence, because a patch that changes nothing returns the existing
 //     version. So the object's managedFields must also show the patch's field manager and time.
 //
 // A Webhook and a Finder may be used concurrently.

@@ -56,7 +56,7 @@ type Handler struct {
 	cfg      Config
 	lifetime context.Context //nolint:containedctx // It is the server's.
 
-	// once guards the lazy initialization, which sets either handler or err.
+	// The sync.Once guards the lazy initialization, which sets one of the next two fields.
 	once    sync.Once
 	handler http.Handler
 	err     error

@@ -30,8 +30,8 @@ const (
 	webSocketGrace = time.Second
 )
 
-// webSockets wraps next so that it also serves WebSockets. No message may be longer than limit.
-func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
+// webSockets wraps a handler so that it also serves WebSockets. A message must not be longer than maxBytes.
+func (h *Handler) webSockets(maxBytes int64, next http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{
 		ReadBufferSize:  webSocketBuffer,
 		WriteBufferSize: webSocketBuffer,
@@ -55,7 +55,7 @@ func (h *Handler) webSockets(limit int64, next http.Handler) http.Handler {
 			return
 		}
 		defer conn.Close()
-		conn.SetReadLimit(limit)
+		conn.SetReadLimit(maxBytes)
 		h.serveWebSocket(conn, r, next)
 	})
 }

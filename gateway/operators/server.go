@@ -47,7 +47,7 @@ type Config struct {
 	// AcquireHistorySlot waits until the limit on concurrent reads of the history allows another one. The caller must
 	// call done after its read. gateway.Server implements it.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
-	// Authors finds the Kubernetes users who may have made a change. It may be nil.
+	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects. search.Searcher.Find implements it.
 	Search gateway.SearchFunc

@@ -57,7 +57,7 @@ type Call struct {
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
 	// uploadBytes is the length that a large request has announced in its message prefix. It counts against
-	// maxUploadBytes while hasUploadTurn is set.
+	// maxUploadBytes while the client is allowed to send the request (hasUploadTurn).
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
@@ -72,11 +72,11 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the handler's first answer was dropped because the connection had too many unread answers
-	// (see [budget]). The handler runs again when there is room.
+	// answerDropped is set if the call's answer was dropped for lack of room in the connection's [budget] for unread
+	// answers. The handler runs again when there is room.
 	answerDropped bool
-	// budget is the memory [budget] that the call uses for its answer, or waits to use. It is nil if the call does
-	// neither.
+	// budget is the memory [budget] in which the call has reserved room for its answer, or is waiting for room.
+	// Otherwise it is nil.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
@@ -92,8 +92,9 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is the time, in Server.ticks, at which the call last made progress in receiving or sending.
 	movedAt uint32
-	// heldBytes is the memory reserved for the request while it is incomplete, or while the call waits for the client
-	// to read earlier answers (see [budget]).
+	// heldBytes is the memory reserved for the request. It is reserved in two cases:
+	//   - The request is still incomplete.
+	//   - The call waits for the client to read earlier answers (see [budget]).
 	heldBytes int32
 	// neededWindow is how many more bytes of flow-control window the server must grant, so that the client can send the
 	// whole request.
@@ -101,8 +102,8 @@ type Call struct {
 	// uploadElem is the call's element in uploads.waiting, the queue of large requests that wait for permission to
 	// send. It is nil if the call is not in that queue.
 	uploadElem *list.Element
-	// drained is signaled when the call's send queue shrinks or the call ends. It is nil for a unary call, unless the
-	// call uses SendLong.
+	// drained is signaled when the call's send queue shrinks or the call ends. It is set only for streaming calls, and
+	// for unary calls that use SendLong.
 	drained *sync.Cond
 	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
 	corked atomic.Bool
@@ -176,10 +177,10 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error.
+// The method answer ends a unary call with a message or an error.
 //
-// If the memory [budget] for unread answers is full, answer may drop the message and leave the call open. The call's
-// handler then runs again later. This happens only to calls that changed nothing (see Config.Repeatable).
+// If the memory [budget] for unread answers is full, the message may be dropped. The call then stays open, and its
+// handler runs again later. This happens only to calls that changed nothing (see Config.Repeatable).
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)
@@ -265,8 +266,9 @@ func (s *Call) answerShort(answer any) bool {
 	return true
 }
 
-// sendLocked sends a message, and queues the part that flow control holds back. It takes ownership
-// of prefix and data. REQUIRES: the call is not over.
+// sendLocked sends a message, and queues the part that flow control holds back. It takes ownership of both arguments.
+//
+// REQUIRES: s.over is false.
 func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.sendHeaderLocked()
 	s.beginQueueLocked()

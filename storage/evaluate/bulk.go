@@ -17,8 +17,8 @@ import (
 //     then retries with the counts in the context.
 //  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does
 //     not list its keys (mvcc.BulkDelete).
-//  4. If step 3 would have to examine too many changes, the request returns to step 1. A repeated count
-//     is usually faster, so fewer changes accumulate during it. After several attempts, step 3 is also
+//  4. If step 3 would have to examine too many changes, the request returns to step 1. Counting is usually
+//     faster the next time, which leaves fewer changes for step 3. After several attempts, step 3 is also
 //     allowed to examine more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
@@ -32,8 +32,8 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// The embedded mvcc.Selected holds the number of keys, and the revision at which they were counted. That revision
-	// (field At) is 0 until the keys have been counted.
+	// Selected holds the number of keys, and the revision at which they were counted. Selected.At is 0 until the keys
+	// have been counted.
 	mvcc.Selected
 	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int
@@ -70,7 +70,7 @@ type Counts map[selectionID]*keyCount
 
 type countsKey struct{}
 
-// With returns a child of ctx that carries c, so that a retry of the request can use the counts.
+// With returns a child of ctx that carries the key counts c. Pass that context when retrying the request.
 func (c Counts) With(ctx context.Context) context.Context {
 	return context.WithValue(ctx, countsKey{}, c)
 }
@@ -99,10 +99,10 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether counts is incomplete. [UncountedError.Count] skips a group that is applying a large write
-// or a compaction, because the group cannot count its keys at that time ([mvcc.ErrUnsettled]).
+// Unsettled reports whether [UncountedError.Count] skipped a group. A group cannot count its keys while it is applying
+// a large write or a compaction ([mvcc.ErrUnsettled]).
 //
-// REQUIRES: counts was returned by u.Count(ctx).
+// REQUIRES: the second argument is the result of u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
@@ -124,9 +124,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the length of the scan that finds the keys to delete. The scan checks its context
-	// periodically, and is aborted after maxScanChecks checks (see boundedContext). A limit on the number of keys found
-	// would not be enough, because the scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the length of the scan that finds the keys to delete. Its unit is the scan's periodic calls
+	// of ctx.Err (see boundedContext). Limiting the number of keys found would not be enough, because the scan may have
+	// to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -177,8 +177,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst checks whether the transaction has DeleteRanges whose keys must be counted before it can run. If so, it
-// returns a single [*UncountedError] for all of them.
+// countFirst checks whether the transaction needs key counts before it can run. A DeleteRange of many keys needs such a
+// count. countFirst returns one [*UncountedError] that covers all missing counts.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -239,10 +239,10 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll looks up how many keys sel matches in each store. It reuses the counts from earlier attempts at the request,
-// and returns two lists:
-//   - need has an element for each store whose count is still unknown. The caller must count those keys.
-//   - found has a BulkDelete for each store that is known to have matching keys, in key order.
+// countAll looks up how many keys sel matches in each store, using the counts from earlier attempts at the request. It
+// returns two lists:
+//   - the counts that are still unknown, one per store. The caller must count those keys.
+//   - a BulkDelete for each store that is known to have matching keys, in key order.
 func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -264,9 +264,10 @@ func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.
 	return need, found, nil
 }
 
-// recount stores in c the number of keys that a bulk delete removes, without scanning them all. It takes the count from
-// an earlier attempt of the request, and adjusts it for later changes. If there is no earlier count, or it cannot be
-// updated, ok is false and the caller must count the keys again.
+// recount stores in c the number of keys that a bulk delete removes, without scanning them all. It starts from the
+// count of an earlier attempt at the request, and adjusts that count for later changes.
+//
+// If the earlier count is missing or cannot be adjusted, ok is false and the caller must count the keys again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -283,8 +284,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the keys with unapplied changes before reading the store. In this order, no key is missed; see
-	// workingState.scan.
+	// Collect the keys with unapplied changes before reading the store. This order misses no key, because a key leaves
+	// the overlay only after the store has it (see workingState.scan).
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -337,8 +338,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision.
-// readHead must return that version's metadata. readHead is called only if the result depends on the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision. If the
+// result depends on that version's lease, deletedInBulk calls readHead to get the version's metadata.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

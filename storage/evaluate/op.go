@@ -44,8 +44,8 @@ type Range struct {
 	SortOrder  SortOrder
 	KeysOnly   bool
 	CountOnly  bool
-	// MinMod, MaxMod, MinCreate and MaxCreate drop keys outside the bounds from the answer (not
-	// from the count); 0 means no bound.
+	// MinMod, MaxMod, MinCreate and MaxCreate filter the returned keys by their mod and create revisions. They do not
+	// affect the count. Zero means no bound.
 	MinMod, MaxMod, MinCreate, MaxCreate int64
 }
 
@@ -171,7 +171,7 @@ type Result struct {
 	TTL int64
 }
 
-// Size estimates the size of an op's effects (its encoded writes). It counts only what the op itself contains. For
+// Size estimates the size of an op's effects (its encoded writes). It looks only at the op, not at the store. For
 // example, it does not count the stored keys that a DeleteRange matches.
 func Size(op Op) int {
 	const fixed = 32

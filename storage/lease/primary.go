@@ -11,10 +11,10 @@ type Remaining struct{ ID, Seconds int64 }
 // Renew gives a lease its full TTL again, and returns that TTL. The caller must do two things before it acknowledges
 // the renewal:
 //
-//  1. If the result reset is true, apply a checkpoint of 0 for the lease. This clears the stored remaining time.
+//  1. If Renew returns reset == true, apply a checkpoint of 0 for the lease. This clears the stored remaining time.
 //     Otherwise the next primary would use that time instead of the full TTL.
 //  2. Confirm that this member still leads the core group. This proves that no other member ran Promote before the
-//     renewal. The checkpoint of step 1 serves as confirmation. So does a round of heartbeats that begins after Renew
+//     renewal. The confirmation can be the checkpoint of step 1, or a round of heartbeats that begins after Renew
 //     returns.
 //
 // A lease that is past its expiry time still has its keys, and can be renewed until [Lessor.Expired] returns it. After
@@ -50,9 +50,9 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// Wait for the checkpoint in flight, which carries the lease's remaining TTL from before this renewal. Renew's
-		// caller clears the stored remaining TTL. If the checkpoint were applied after that, it would restore the
-		// outdated value.
+		// A checkpoint with the remaining TTL from before this renewal is in flight. Wait until it is done. Otherwise
+		// it could be applied after Renew's caller has cleared the stored remaining TTL, and would restore the outdated
+		// value.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -141,8 +141,8 @@ func (le *Lessor) RevokeFailed(id int64) {
 // DueCheckpoints returns the checkpoints that are due. The caller must propose them in one entry, and then call
 // CheckpointDone.
 //
-// At most limit leases are examined, so an empty result does not mean that nothing is due.
-func (le *Lessor) DueCheckpoints(limit int) []Remaining {
+// DueCheckpoints examines at most maxLeases leases. So checkpoints may still be due even if the result is empty.
+func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	var due []Remaining
@@ -150,7 +150,7 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 	if le.paused {
 		return nil
 	}
-	for range limit {
+	for range maxLeases {
 		l, at := le.queues[byCheckpoint].first()
 		if l == nil || at > now {
 			break
@@ -162,8 +162,8 @@ func (le *Lessor) DueCheckpoints(limit int) []Remaining {
 			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
 			// next checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint, because it would have no effect. After a leader change, the lease would already
-			// get no more time than it has left now. This is the case just after a renewal, for example.
+			// Postpone the checkpoint, because it would not shorten the TTL that a new leader gives the lease. This
+			// happens just after a renewal, for example.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -182,7 +182,7 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	for _, r := range batch {
 		l := le.leases[r.ID]
 		if l == nil || !l.checkpointing {
-			continue // The lease was revoked, or Promote or Demote has run since DueCheckpoints.
+			continue // Meanwhile the lease was revoked, or this member was promoted or demoted.
 		}
 		l.checkpointing = false
 		switch {
@@ -224,7 +224,7 @@ func (le *Lessor) nextLocked() time.Duration {
 	return min(expiry, checkpoint)
 }
 
-// kickLocked wakes Wait if work is due before Wait's timer would fire.
+// kickLocked wakes [Lessor.Wait] if an expiry or a checkpoint is now due earlier than the time that Wait sleeps until.
 func (le *Lessor) kickLocked() {
 	if next := le.nextLocked(); next < le.armed {
 		le.armed = next

@@ -19,8 +19,8 @@ const (
 func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
-		// A hanging disk operation may still write to the data directory. Keep the directory locked until the operation
-		// returns.
+		// Opening may be stuck in a disk operation that can still write to the data directory. Keep the directory
+		// locked until opening has returned.
 		<-opened.done
 		return m.close()
 	})

@@ -42,7 +42,7 @@ func newLiveLine(out io.Writer) *liveLine {
 	return &liveLine{out: out, terminal: isTerminal(out)}
 }
 
-// due reports whether it is time for an update.
+// The method due reports whether it is time to update the line.
 func (l *liveLine) due(now time.Time) bool {
 	if l.terminal {
 		return now.Sub(l.shown) >= barInterval

@@ -46,7 +46,7 @@
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start
 //     of a watch). The test therefore sends the member a linearizable read before such a request.
-//  11. etcd reads the past events of a new watch only ten times a second. If a compaction passes the watch's
-//     start revision before that read, etcd cancels the watch. Pebbledash has delivered the events by then.
+//  11. etcd reads the past events of a new watch only ten times a second. If the watch's start revision is
+//     compacted before that read, etcd cancels the watch. Pebbledash has delivered the events by then.
 //     The test stops comparing such a watch.
 package sequence

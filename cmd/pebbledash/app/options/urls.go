@@ -63,10 +63,10 @@ func (us *URLs) checkAdvertised(flag string) []error {
 
 // replaceLocalhost makes the advertised URL point to the given host instead of localhost, with the port of the first
 // listen URL. As in etcd, it does so only if both conditions hold:
-//   - The advertised URL equals its default value, which the caller passes as standard.
+//   - The advertised URL equals defaultURL.
 //   - The first listen URL has the address 0.0.0.0.
-func (us *URLs) replaceLocalhost(host string, listen URLs, standard string) {
-	if us.String() == standard && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
+func (us *URLs) replaceLocalhost(host string, listen URLs, defaultURL string) {
+	if us.String() == defaultURL && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
 	}
 }
