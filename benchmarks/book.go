@@ -108,8 +108,8 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each server that has samples. It then prints lines of ratios, which compare the other
-// servers with the last one.
+// writeRow prints a line for each server that has samples. The last server is the baseline: additional lines show each
+// other server's ratio to it.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

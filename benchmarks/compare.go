@@ -90,7 +90,7 @@ func measureTogether(ctx context.Context, servers []contender, load workload.Loa
 	return nil
 }
 
-// compareSheet returns the title and columns of the table in which the "compare" mode reports workload l.
+// compareSheet returns the title and columns of a workload's result table in the "compare" mode.
 func compareSheet(p *plan, l workload.Load) sheet {
 	if p.rounds > 0 {
 		return sheet{"rounds-" + l.Name, l.Title + ", one server at a time", "conns/clients", []*metric{serverCPU, rate, p50, p99}}

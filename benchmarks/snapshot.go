@@ -33,7 +33,7 @@ func snapshotSheet(p *plan) sheet {
 	}
 }
 
-// runSnapshot fills a server, and measures a snapshot that the client discards.
+// runSnapshot fills a server, and measures the cost of downloading a snapshot. The client discards the data.
 func runSnapshot(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, "--quota-backend-bytes=-1") // no quota
 	if err != nil {

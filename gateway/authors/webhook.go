@@ -113,7 +113,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	case <-timer.C():
 		return http.StatusTooManyRequests, errBusy
 	}
-	// Ignore the error: only the ResponseWriters in tests do not support deadlines.
+	// Ignore the error. Every ResponseWriter supports deadlines, except in tests.
 	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout))
 	err = readEvents(r.Body, func(e *event) {
 		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {

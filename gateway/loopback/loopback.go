@@ -43,8 +43,8 @@ type Loopback struct {
 	closed bool
 }
 
-// New returns a Loopback. The Loopback calls serve once for each of its connections. serve must start a goroutine that
-// serves the listener, using [Credentials].
+// New returns a Loopback. For each connection, the Loopback passes a listener to the callback. The callback must start
+// a goroutine that serves this listener with [Credentials].
 func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }

@@ -112,8 +112,8 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errLeftBehind) {
-		// The source has compacted the changes, so they cannot be examined. Assume that every revision after the given
-		// one was a client write.
+		// The source has compacted the changes, so they cannot be examined. Count every newer revision as a client
+		// write.
 		return w.head - revision, nil
 	}
 	return w.count, err
@@ -123,7 +123,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the source's users first, because that may require a slow snapshot download. After the catch-up below, the
+	// Fetch the source's users before catching up, because the fetch may need a slow snapshot download. A later
 	// download would delay the clients that are waiting to switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {

@@ -33,8 +33,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that predate the retained history of their keys (see [Config.Horizon]). If the log still
-// exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
+// trim deletes the requests that are older than [Config.Horizon], the start of the history. If the log still exceeds
+// Config.MaxBytes, trim deletes the oldest requests until it fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
@@ -56,19 +56,16 @@ func (l *Log) trim(ctx context.Context) error {
 		if int64(used) <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The audit log is still too large. Raise floor, the time before which requests are deleted. The next pass then
-		// deletes the oldest quarter of the remaining time range.
+		// The audit log is still too large. Advance the cutoff time, so that the next pass deletes the oldest quarter
+		// of the remaining time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given time. It also deletes each request that ended before
-// its key's retained history begins (see Config.Horizon).
-//
-// It returns a lower bound on the end times of the remaining requests. The argument and the result are Unix times in
-// minutes.
+// deleteBefore deletes the requests that ended before the given time, or before [Config.Horizon]. It returns a lower
+// bound on the end times of the remaining requests. Both the argument and the result are Unix times in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -102,9 +99,9 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// The newest sequence number is a timestamp in the future, so the clock must once have been far ahead. Since
-		// then, each entry has received the previous number plus 1 instead of a timestamp. These numbers do not show an
-		// entry's age, so keep a fixed number of entries.
+		// Sequence numbers are normally timestamps. The newest one lies in the future, so the clock was once far ahead.
+		// Each entry since then has the previous number plus 1, which does not show its age. So keep a fixed number of
+		// entries.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

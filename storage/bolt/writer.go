@@ -84,13 +84,15 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page number up to which the last bucket is padded (Layout.namesPage). It is 0 during Plan.
+	// planned is a copy of Layout.namesPage, or 0 during Plan. The last bucket is padded up to this page.
 	planned uint64
-	// Writer.names is the top-level tree, which lists the buckets. Writer.rows and Writer.name are the tree and the
-	// name of the bucket that is being written.
-	names, rows tree
-	name        []byte
-	inBucket    bool
+	// names is the top-level tree, which lists the buckets.
+	names tree
+	// rows is the tree of the current bucket.
+	rows tree
+	// name is the current bucket's name.
+	name     []byte
+	inBucket bool
 
 	buf []byte
 }
@@ -184,9 +186,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// Start a new leaf if the row does not fit and the current leaf is nearly full. A leaf with more free space grows
-	// into overflow pages instead. For example, ending a leaf after one value of 3/4 of a page would waste the other
-	// 1/4.
+	// If the row does not fit, start a new leaf only if the current leaf is nearly full. Otherwise extend the current
+	// leaf with overflow pages, so that its free space is not wasted.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -261,14 +262,14 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 		b.elements = append(b.elements[:0], last)
 		b.size = headerLen + last.size()
 		w.push(t, level+1, first, page)
-		b = &t.branches[level] // push may have reallocated t.branches
+		b = &t.branches[level] // The recursive call may have reallocated t.branches.
 	}
 	b.elements = append(b.elements, e)
 	b.size += e.size()
 }
 
-// finish writes the remaining pages of t, resets t, and returns its root page. The root is written last. Any unused
-// pages between the root and endPage become overflow pages of the root.
+// finish writes the tree's remaining pages, resets the tree, and returns its root page. The root is written last, and
+// is padded with overflow pages up to endPage.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -311,7 +312,7 @@ func (w *Writer) writeLeaf(l *leaf, endPage uint64) (page uint64) {
 	return page
 }
 
-// maxKeptBytes bounds the buffer that is kept for the next leaf.
+// maxKeptBytes is the capacity above which a leaf's buffer is dropped instead of being reused.
 const maxKeptBytes = 1 << 20
 
 func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
@@ -338,8 +339,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. If endPage is not 0, begin
-// allocates all pages up to endPage, even if fewer would be enough.
+// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. A non-zero endPage extends
+// the allocation up to that page.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
@@ -351,7 +352,7 @@ func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint6
 	return page
 }
 
-// header replaces the contents of w.buf with a page header.
+// header encodes a page header into w.buf, and discards the buffer's old contents.
 func (w *Writer) header(page uint64, kind uint16, count int, pages uint64) {
 	w.buf = binary.LittleEndian.AppendUint64(w.buf[:0], page)
 	w.buf = binary.LittleEndian.AppendUint16(w.buf, kind)

@@ -54,11 +54,11 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they are spread over more than this many blob files. The function Open
-	// raises this limit if the memtables are small.
+	// Rewrite the values of a key range once they are spread over more than this many blob files. [Open] raises this
+	// limit if the memtables are small.
 	//
-	// A limit of 20 would double the database's CPU time under sustained puts of 1 KiB. It would not speed up range
-	// reads, because each blob file is already sorted by key.
+	// A lower limit costs CPU: with 20 files, sustained puts of 1 KiB take twice the CPU time in the database. Range
+	// reads would gain nothing, because each blob file is already sorted by key.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,

@@ -71,8 +71,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside any Kubernetes resource use the limits of the pseudo-resource [Other]. If none are configured for
-	// it, the map returns 0, which is the index of the default limits.
+	// Keys outside any Kubernetes resource use the limits of the pseudo-resource [Other]. If Other has no limits of its
+	// own, the lookup yields 0, the index of the default limits.
 	other := c.byName[Other]
 	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
@@ -82,8 +82,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// If one resource's key range begins where another's ends, two elements of c.pieces have the same start. Keep the
-	// one that begins a range, and drop the one that only marks an end.
+	// Remove duplicate starts. Each resource adds two pieces: one at its first key, and one with the default limits at
+	// its end. If another resource begins at exactly that end, drop the piece with the default limits.
 	for i := 0; i+1 < len(c.pieces); {
 		if c.pieces[i].start != c.pieces[i+1].start {
 			i++
@@ -110,8 +110,8 @@ func (c *classes) resource(key []byte) []byte {
 
 // classOf returns the index of the [class] whose limits apply to key.
 //
-// *hint caches an index into c.pieces, the sorted key ranges, between calls. It saves the search when consecutive keys
-// lie in the same range.
+// *hint remembers the previous key's range, as an index into c.pieces. The hint avoids a search if consecutive keys lie
+// in the same range.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
 		*hint = c.pieceOf(key)

@@ -13,8 +13,9 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is one election timeout after the process was last found to have been suspended. Until then,
-	// mayBeDeposed assumes that another member may have become the sequencer. The value is a duration since env.began.
+	// doubtUntil is set when a suspension of the process is detected, and lies one election timeout later. Until that
+	// time, mayBeDeposed assumes that another member may have become the sequencer. The value is a duration since
+	// env.began.
 	doubtUntil atomic.Int64
 }
 

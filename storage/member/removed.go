@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush the state before refusing a removed member's connections, so that the removal is durable in every group.
-	// A refused member stops, and can no longer help any group to commit the removal.
+	// Flush the state just before refusing a removed member's connections, so that the removal is durable in every
+	// group. A refused member stops, and can no longer help any group to commit the removal.
 	//
-	// Do not flush earlier, while a group still needs the removed member. The unflushed state already lacks the removed
-	// member's address. After a flush and a restart, the group could no longer reach the removed member.
+	// Do not flush while a group still needs the removed member. The flush would also make the deletion of the member's
+	// address durable. After a restart, the group could then no longer reach that member.
 	if refuses {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -78,8 +78,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If this member is not a voter, treat every removed member as still needed. This member can flush only its
-			// own state, so it cannot tell whether the removal is durable on any voter. After a power loss, the voters
+			// A member that is not a voter treats every removed member as still needed. It cannot tell whether the
+			// removal is durable on any voter, because it can flush only its own state. After a power loss, the voters
 			// could forget the removal and need the removed member's vote again.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
@@ -91,8 +91,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load to finish. It may have read an outdated raft configuration, and may therefore leave
-	// a removed member out of ms.refused. The check below must see that result, so that the caller runs ms.load again.
+	// Wait for any running ms.load to finish. If that load has read an outdated raft configuration, it leaves a removed
+	// member out of ms.refused. refusesAll must then return false, so that the caller loads the members again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

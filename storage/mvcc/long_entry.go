@@ -5,16 +5,16 @@ import "errors"
 // A long entry is a log entry that is too large for one Pebble batch. Its versions of keys are written in several
 // batches, and only the last batch marks the entry as applied:
 //
-//  1. Readers do not see the rows until the last batch, because the rows' revisions are above the store's
-//     revision. The exception is storage/evaluate, which reads the newest versions. That is harmless,
-//     because evaluation takes unapplied entries into account anyway.
+//  1. The written rows stay invisible until the last batch, because their revisions are above the store's
+//     revision. Package storage/evaluate sees them earlier, because it reads the newest versions. This does
+//     no harm: evaluation takes unapplied entries into account anyway.
 //  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
 //     after the restart and writes the same rows. Rows without a revision, such as records and
 //     compactions, are in the last batch.
 //  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
 //     so that Verify does not report them as damage.
-//  4. WriteTombstones may run between batches. It does not delete the lease attachments ('a' rows) that the
-//     rest of the entry may need (see attachedAgain).
+//  4. WriteTombstones may run between batches. It keeps a key's row in the lease index if the rest of the
+//     entry may need that row (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.

@@ -12,9 +12,9 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives the next events in revision order, possibly none. After the call, the sink is up to date as of
-	// the closed revision (see [Line.Closed]). A revision is never split between calls.
-	Publish(events []*mvccpb.Event, closed int64)
+	// Publish receives the next events in revision order, possibly none. The sink is then up to date as of closedRev
+	// (see [Line.Closed]). A revision is never split between calls.
+	Publish(events []*mvccpb.Event, closedRev int64)
 	// PublishBulk is like Publish, for one revision that deletes many keys at once. These keys are passed as spans, and
 	// have no entries in events. The sink can read their delete events from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
@@ -37,15 +37,14 @@ type Config struct {
 	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for that
 	// revision are woken.
 	Advanced func()
-	// Tell, if set, is called on the sequencer when it has a new [Promise] to send to the other members. A Promise
-	// tells them how far to apply each group's log to have every change up to a revision.
+	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members. A Promise names the
+	// log indexes at which a revision is closed.
 	Tell func()
-	// MaxHeldBytes limits the total size of the events that wait to be published. An event waits until its revision is
-	// closed, that is, until all groups have applied every change up to that revision. The revision with the most bytes
-	// does not count against the limit.
+	// MaxHeldBytes limits the total size of the events that wait to be published. The default is 64 MiB. An event waits
+	// until all groups have applied every change up to its revision. The events of the single largest revision are
+	// exempt from the limit.
 	//
-	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored. The
-	// default is 64 MiB.
+	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored.
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -71,21 +70,23 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision separates this member's last epoch from later epochs: later sequencers hand out only greater
-	// revisions. It is 0 while this member is the sequencer. When the epoch ends, ownRevision is set to the greatest
-	// applied revision. It rises if more revisions of that epoch are applied afterwards.
+	// ownRevision is the greatest revision that was applied when this member's last epoch ended. It rises if more
+	// revisions of that epoch are applied afterwards. Later sequencers hand out only revisions above ownRevision.
+	//
+	// ownRevision is 0 while this member is the sequencer.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). While
-	// this member is itself the sequencer, a report does not raise [Line.Present], the revision that clients can see.
-	// Present catches up with seenRevision when this member's epoch ends.
+	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). A report
+	// normally raises [Line.Present] at once. If this member is itself the sequencer, Present rises to seenRevision
+	// only when the epoch ends.
 	seenRevision int64
-	// multiOutstanding holds the revisions that were handed out to multi-group requests, until all groups have applied
-	// them. multiGroups is the set of groups that these requests may change.
+	// multiOutstanding holds the revisions of multi-group requests. A revision stays here until all groups have applied
+	// it.
 	multiOutstanding []int64
-	multiGroups      mvcc.GroupSet
-	promises         []Promise
-	merge            merge
-	waiters          waiters
+	// multiGroups is the set of groups that multi-group requests may change.
+	multiGroups mvcc.GroupSet
+	promises    []Promise
+	merge       merge
+	waiters     waiters
 
 	// publishMu serializes the calls of the sink. To keep the calls in order, lock publishMu before unlocking mu. No
 	// other lock is taken while publishMu is held.
@@ -125,7 +126,7 @@ func New(cfg Config) *Line {
 	return l
 }
 
-// Present returns this member's current revision, the greatest one that a response may report. It is at least Closed.
+// Present returns this member's current revision, which is at least Closed. A response must not report a greater one.
 func (l *Line) Present() int64 { return l.present.Load() }
 
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
@@ -177,8 +178,9 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// This epoch is out of date: a newer sequencer has reported a revision that this member has not applied
-			// (see [Line.ObserveRevision]). Beginning the epoch would wrongly advance [Line.Closed] to that revision.
+			// Refuse the epoch, because a newer sequencer exists. That sequencer has reported a revision that this
+			// member has not applied (see [Line.ObserveRevision]). If the epoch began, [Line.Closed] would wrongly
+			// advance to the unapplied revision.
 			return
 		}
 		ok = true
@@ -216,26 +218,25 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Record the revision as not yet applied only if group g is still in this member's epoch. Once a later
-	// sequencer has started its epoch in g, g will never apply this change, and that sequencer may use the same
-	// revision for another change.
+	// Track the revision only if the group is still in this member's epoch. A group in a later epoch will never apply
+	// this change, and the later sequencer may reuse the revision.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares which groups the multi-group requests may change. Until SettleMultiGroup is called, the
-// revisions of these requests count as unapplied in those groups. This covers both outstanding and later requests.
-// Each call replaces the previous set of groups.
+// SetMultiGroupScope declares which groups the multi-group requests may change, and replaces the previous set. The set
+// applies to both outstanding and later requests. A request's revision counts as unapplied in every group of the set
+// until SettleMultiGroup is called.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.multiGroups = groups
 }
 
-// NextMultiGroup allocates the next revision for a multi-group request. Until SettleMultiGroup is called, the revision
-// counts as not yet applied in each group that was passed to SetMultiGroupScope.
+// NextMultiGroup allocates the next revision for a multi-group request. The revision counts as unapplied until
+// SettleMultiGroup is called. [Line.SetMultiGroupScope] selects the groups that this affects.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,8 +247,8 @@ func (l *Line) NextMultiGroup() int64 {
 
 // NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
 //
-// REQUIRES: every revision that was handed out to a group has been applied, and revision is above all applied
-// revisions.
+// REQUIRES: every revision that was handed out to a group has been applied.
+// REQUIRES: the chosen revision is above all applied revisions.
 func (l *Line) NextMultiGroupAt(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -325,16 +326,18 @@ func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.ownRevision = max(l.ownRevision, revision)
 }
 
-// update calls change with mu held. It then recomputes the closed revision, publishes events and wakes waiters.
-func (l *Line) update(change func()) {
+// update calls fn with mu held. It then recomputes the closed revision, publishes events and wakes waiters.
+func (l *Line) update(fn func()) {
 	l.mu.Lock()
-	change()
+	fn()
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
 // settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
-// waiters. If l.groups[group] has just applied changes, the caller passes them in the [mvcc.Outcome].
-func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
+// waiters.
+//
+// The outcome holds the changes that l.groups[groupIndex] has just applied, if any.
+func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
 		l.raisePresent(l.revisionLocked())
@@ -349,7 +352,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 	var dropped bool
 	if closed > before && l.cfg.Sink != nil {
 		var all []publication
-		all, dropped = l.merge.addAndTake(group, out, closed)
+		all, dropped = l.merge.addAndTake(groupIndex, outcome, closed)
 		l.publishMu.Lock()
 		l.mu.Unlock()
 		for _, p := range all {
@@ -361,7 +364,7 @@ func (l *Line) settleAndUnlock(group int, out *mvcc.Outcome) {
 		if l.cfg.Sink == nil {
 			l.published.Store(closed)
 		}
-		l.merge.add(group, out)
+		l.merge.add(groupIndex, outcome)
 		dropped = l.merge.enforceLimit()
 		l.mu.Unlock()
 	}
@@ -406,9 +409,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. Do not raise
-		// l.present now. During an epoch, findClosedLocked assumes that l.present is an applied revision, so it would
-		// count unapplied revisions as closed.
+		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. During an epoch,
+		// findClosedLocked assumes that l.present is an applied revision. Raising l.present now would therefore close
+		// revisions that are not applied.
 		return
 	}
 	l.raisePresent(revision)

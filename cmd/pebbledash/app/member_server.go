@@ -122,8 +122,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.audit = openAudit(env, s.member, prefix)
 	s.gateway = gateway.New(s.gatewayConfig(ver, prefix, limits, tokens), s.member)
 	s.atomicGateway.Store(s.gateway)
-	// Reload the alarms and users. They may have changed before s.atomicGateway was set, and s.recordsChanged drops
-	// notifications until then.
+	// Reload the alarms and users, in case they have changed. Change notifications were dropped while s.atomicGateway
+	// was nil (see recordsChanged).
 	s.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()
@@ -422,17 +422,17 @@ func (s *memberServer) checkInitialCorruption() error {
 	return nil
 }
 
-// corruptionError returns an error if c shows that the data of member self may be corrupt. The member must then not
-// serve clients.
-func corruptionError(c member.Comparison, self uint64) error {
+// corruptionError returns an error if the comparison shows that this member's data may be corrupt. The member must then
+// not serve clients.
+func corruptionError(c member.Comparison, selfID uint64) error {
 	switch {
 	case c.IsTie():
 		return fmt.Errorf("the members have different data at revision %d, and no majority has the same data; "+
 			"do not delete this member's data, which might be the correct copy; back up every data directory, "+
 			"then start all members together so that they can compare their data", c.Revision)
-	case slices.Contains(c.Different, self):
+	case slices.Contains(c.Different, selfID):
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
-			"and add it again with an empty data directory", member.FormatID(self), c.Revision)
+			"and add it again with an empty data directory", member.FormatID(selfID), c.Revision)
 	}
 	return nil
 }
