@@ -21,7 +21,7 @@ import (
 const (
 	// renewalRate is the number of lease renewals per second in measureReads.
 	renewalRate = 50
-	// apiRate is the number of calls per second to kube-apiserver. They mix reads and writes (see
+	// apiRate is the number of calls per second to kube-apiserver. The calls are a mix of reads and writes (see
 	// apiserver.Server.Mixed).
 	apiRate = 200
 )

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config configures a Server. A zero field means the default, which is etcd's if etcd has the setting.
+// Config configures a Server. A zero field selects the default. Settings that etcd also has use etcd's defaults.
 type Config struct {
 	// MaxRequestBytes limits the size of a write request. A request is measured by the size of the log entry that
 	// etcd would create for it.
@@ -81,8 +81,8 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is like CorruptCheckTime, but the leader compares the members' data only if there has been a
-	// compaction since the last comparison.
+	// CompactHashCheckTime is the interval of a second check, besides that of CorruptCheckTime. In this check, the
+	// leader compares the members' data only if there has been a compaction since the last comparison.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
@@ -109,7 +109,8 @@ type Config struct {
 	Tokens auth.TokensFactory
 	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default.
 	BcryptCost int
-	// CommonNames makes the server identify a client by its certificate's common name, if the client has no token.
+	// CommonNames enables identification by certificate. If a client sends no token, the common name of its certificate
+	// is its user name.
 	CommonNames bool
 
 	// DisableJSON turns off the JSON API below /v3/.

@@ -6,9 +6,9 @@
 //	 [1] gateway             receives a gRPC call: decode, check, translate
 //	 [2] gateway/admission   admits, queues or refuses it: seats and fair queues
 //	 [3] storage/member      finds the groups that own the keys (storage/route), and the sequencer
-//	 [4] storage/group       the group's loop: evaluates, proposes, logs and commits (raft). It calls
-//	 [5] storage/evaluate      request + state + what is in flight -> effects, and
-//	 [6] storage/revline       the next revision
+//	 [4] storage/group       the group's loop: evaluates, proposes, logs and commits (raft)
+//	 [5] storage/evaluate    called by [4]: computes a request's effects from the state and the changes in flight
+//	 [6] storage/revline     called by [5]: assigns the next revision
 //	 [7] storage/mvcc        applies the effects to the state in Pebble (storage/engine)
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go)

@@ -50,8 +50,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// An earlier attempt created the lease, although it returned ErrGRPCLeaderChanged. The lease cannot belong
-			// to another client, because its ID was chosen at random.
+			// An earlier attempt failed with ErrGRPCLeaderChanged, but did create the lease. The lease cannot belong to
+			// another client, because the ID was chosen at random.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)

@@ -30,7 +30,7 @@ type plan struct {
 
 	rate   float64
 	steady time.Duration
-	during string // the operation to run during the load (a key of operations), or ""
+	during string // the name of the operation to run during the load, or ""; see the operations map
 
 	name, dir    string // the run's folder is dir/name
 	save, commit string

@@ -41,7 +41,7 @@ type gate struct {
 	// waitingBytes is the total size of the waiting requests.
 	waitingBytes atomic.Int64
 
-	// mu guards fair. No other lock is taken while it is held.
+	// mu guards gate.fair. No other lock is taken while mu is held.
 	mu   sync.Mutex
 	fair fairQueues
 
@@ -121,8 +121,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to g.waitingBytes. If it refuses the request, it returns the reason.
-// Otherwise it returns [admitted], which here means only that the request was queued: it might not have seats yet.
+// enqueue queues a request, and adds its size to g.waitingBytes. If the request is refused, enqueue returns the reason.
+// Otherwise enqueue returns [admitted], even if the request must still wait for seats.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -78,8 +78,9 @@ func (v *Visit) Ticket(caller any) *Ticket {
 
 // Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
 //
-// notify is called when the request is admitted or refused, possibly before Enqueue returns. A single call of
-// notify may report several tickets, so all tickets of a Limiter must use the same notify function.
+// notify is called when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
+// must use the same notify function. If several tickets finish together, only the first ticket's function is called,
+// and it receives them all.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()

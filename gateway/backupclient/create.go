@@ -34,8 +34,8 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it, because Run uses it to tell a
-	// Follower from a one-off backup (see creator.isFatal).
+	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it. If onBegin is nil, Run assumes
+	// a one-off backup (see creator.isFatal).
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -54,8 +54,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A one-off backup accepts a member without a quorum. A continuous backup needs a quorum (see isFatal).
-	// onBegin is set only for a continuous backup, which a [Follower] takes.
+	// Only a [Follower] sets onBegin, and a Follower needs a member with a quorum (see isFatal). A one-off backup also
+	// accepts a member without a quorum.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -123,9 +123,10 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// A one-off backup falls back to a full backup after any error.
+	// If an incremental backup is not possible, the alternative is a full backup. A one-off backup takes that
+	// alternative after any error.
 	//
-	// A [Follower] (c.onBegin is set) falls back only if the cluster's revisions have diverged from the repository's.
+	// A [Follower] (c.onBegin is set) takes it only if the cluster's revisions have diverged from the repository's.
 	// Other errors can mean that the member has no quorum, is a learner or runs an older version. A full backup from
 	// such a member would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
@@ -192,9 +193,9 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// The repository may already have segments (files of changes) for this line, left by a failed backup. In that
-		// case, use the line only if the member confirms that its revisions continue from the last segment. Otherwise
-		// try the next line name.
+		// A failed backup may have left segments (files of changes) under this [backup.Line] name. In that case, use
+		// the name only if the member confirms that the cluster's revisions continue from the last segment. Otherwise
+		// try the next name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

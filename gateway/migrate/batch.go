@@ -28,9 +28,9 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is how far past an oversized revision the user is told to compact the source (see errTooLarge).
-	// If that revision deletes many keys, the migration can then spread the deletions over the compacted revisions (see
-	// [gap]).
+	// spreadRevisions is used in the advice that comes with errTooLarge. The user should compact the source at least
+	// this many revisions past the oversized revision. If the oversized revision deletes many keys, the migration can
+	// then spread the deletions over the compacted revisions (see [gap]).
 	spreadRevisions = 100
 )
 
@@ -186,8 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// Some of the source's changes are missing from the revisions in a [gap]. Only compacted revisions may be
-	// incomplete. So compact the destination up to the last added revision or the end of the gap, whichever is lower.
+	// The revisions in a [gap] lack some of the source's changes, so clients must not read them. Compact the
+	// destination up to the end of the gap, but not beyond the last added revision.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

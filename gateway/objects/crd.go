@@ -18,8 +18,8 @@ type CustomResource struct {
 func (c CustomResource) String() string { return c.Plural + "." + c.Group }
 
 // CustomResourceOf returns the resource that a CustomResourceDefinition defines. It also reports whether the given name
-// matches that resource. The plural, the singular, a short name and the kind all match, with or without a ".group"
-// suffix.
+// refers to that resource. The name may be the resource's plural, singular, short name or kind, with an optional
+// ".group" suffix.
 func CustomResourceOf(definition *unstructured.Unstructured, name string) (c CustomResource, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

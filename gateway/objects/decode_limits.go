@@ -9,7 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// These limits bound the time and memory needed to decode a small but crafted value. Real objects stay far below them.
+// These limits bound the time and memory for decoding a value. They protect against small malicious values. Real
+// objects stay far below the limits.
 const (
 	// maxInflated limits the size of a value after decompression. etcd's default limit of a value is 1.5 MiB.
 	maxInflated = 16 << 20

@@ -57,8 +57,8 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load counts the keys in the store, and returns a StoredResource for each resource. Counts are rate-limited: until the
-// time c.again, load returns the results of the last count.
+// load counts the keys in the store, and returns a StoredResource for each resource. If the last count was recent (see
+// counter.again), load returns the results of that count instead.
 //
 // A count continues even if the request is canceled. Otherwise a count that takes longer than the clients' timeout
 // would start over forever.
@@ -118,12 +118,13 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// newer is a copy of the previously visited version. The scan visits each key's versions from newest to oldest, so
-	// newer is the version that replaced v if both have the same key. Its buffers are reused to save allocations.
-	var newer mvcc.Version
+	// prevVer is a copy of the version that was visited before v. The scan visits each key's versions from newest
+	// to oldest. So if both versions have the same key, prevVer has replaced v. The copy reuses its buffers to save
+	// allocations.
+	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
-		isNewest := !bytes.Equal(v.Key, newer.Key)
-		isThere, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && newer.Rev.Main >= since
+		isNewest := !bytes.Equal(v.Key, prevVer.Key)
+		isThere, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
 		if isThere || isOld || isWrite {
 			t, namespace := c.tally(tallies, v.Key, since)
@@ -151,14 +152,14 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 			}
 			if isOld {
 				t.status.HistoryBytes += size
-				if !newer.Tombstone && newer.Head.Lease == v.Head.Lease && bytes.Equal(newer.Value, v.Value) {
+				if !prevVer.Tombstone && prevVer.Head.Lease == v.Head.Lease && bytes.Equal(prevVer.Value, v.Value) {
 					t.status.NoOpWrites++
 				}
 			}
 		}
-		newer = mvcc.Version{
+		prevVer = mvcc.Version{
 			Rev: v.Rev, Head: v.Head, Tombstone: v.Tombstone,
-			Key: append(newer.Key[:0], v.Key...), Value: append(newer.Value[:0], v.Value...),
+			Key: append(prevVer.Key[:0], v.Key...), Value: append(prevVer.Value[:0], v.Value...),
 		}
 		return ctx.Err()
 	})

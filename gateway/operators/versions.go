@@ -72,15 +72,15 @@ func objectVersions(now func() time.Time) kind {
 	}
 }
 
-// versions serves the history of objects. A caller sees only the objects that they are currently allowed to read.
+// versions serves the history of objects. It shows an object only if the caller currently has permission to read it.
 type versions struct {
 	kind
 	source Source
 	prefix route.Prefix
 	clock  clock.Clock
 	rights *versionAuthorizer
-	// acquireSlot waits until the limit on concurrent reads of the history allows another one; see
-	// Config.AcquireHistorySlot.
+	// acquireSlot limits the concurrent reads of the history. It waits until another read may start (see
+	// Config.AcquireHistorySlot).
 	acquireSlot func(context.Context) (done func(), err error)
 	authors     historyclient.AuthorsFunc
 	search      gateway.SearchFunc
@@ -301,8 +301,8 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	return r
 }
 
-// keys returns the key range that r selects, as the key and range end of a Range request. Empty fields of r match
-// everything.
+// keys returns the key range that r selects. The results have the meaning of etcd's key and range_end. Empty fields of
+// r match everything.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{r.path, r.namespace} {
@@ -355,9 +355,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since tells the client from which revision the result is complete. If this key's resource has no
-			// history (h.Partly), h.Since is valid for that resource only. So clear h.Since if the query covers all
-			// resources.
+			// h.Since tells the client from which revision the result is complete. Here it describes only the resource
+			// of q.after.Key. If that resource has no history (h.Partly), h.Since would be wrong for a query of all
+			// resources, so clear it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

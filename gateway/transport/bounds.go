@@ -15,17 +15,17 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the uploads (requests larger than streamWindow) that are received at
-	// once. Further uploads wait, but each may already have sent streamWindow bytes. To leave room for that data, the
-	// limit is below maxIncompleteBytes.
+	// maxUploadBytes limits the total size of the concurrent uploads (requests larger than streamWindow). Further
+	// uploads wait, but each of them may already have sent streamWindow bytes. The limit is below maxIncompleteBytes to
+	// leave room for the bytes of these waiting uploads.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is the number of ticks (see Server.ticks) within which a client must send the next 16 KiB of a
-	// large request. A slower request loses its upload turn (see [uploads]). One tick would be too short, because the
-	// next tick may come right after the turn begins.
+	// uploadStallTicks is the timeout, in ticks (see Server.ticks), for each 16 KiB of a large request. If the client
+	// is slower, the request loses its turn to upload (see [uploads]). One tick would be too short, because the next
+	// tick may come right after the turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -40,12 +40,12 @@ const (
 	// maxUnreadBytes limits the memory held by answers that the client has not read yet. The limit is per connection
 	// and per kind of answer (budget.go).
 	maxUnreadBytes = 64 << 20
-	// maxCharge caps the number of bytes that one answer counts against a memory [budget]. The cap keeps a single large
-	// list from filling the budget and delaying other calls.
+	// maxCharge is the most that a memory [budget] is charged for one answer, in bytes. Without this cap, a single
+	// large list could fill the budget and delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of each memory [budget] for a connection's unread answers. At this limit, the
-	// server sends errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because some answers are
-	// still queued after it is reached (see keptAnswers).
+	// maxOverdrawn is the hard limit on the unread answers in one memory [budget]. At this limit, the server sends
+	// errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because the server queues some answers
+	// beyond it (see keptAnswers).
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

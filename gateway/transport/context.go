@@ -53,8 +53,8 @@ func (x *callContext) Err() error {
 	return x.err
 }
 
-// Value implements context.Context. It returns the call's transportStream when grpc-go looks it up. grpc-go does not
-// export the key that it uses, so the server finds that key with findStreamKey.
+// Value implements context.Context. For grpc-go's stream key, it returns the call's transportStream. grpc-go does not
+// export that key, so the server finds the key with findStreamKey.
 func (x *callContext) Value(key any) any {
 	if key == x.call.conn.server.streamKey {
 		return grpc.ServerTransportStream(transportStream{x.call})

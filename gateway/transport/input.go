@@ -23,8 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It lets an idle connection
-	// wait without holding a pooled buffer. It doubles when a read fills it, up to maxIdleBuffer.
+	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. So an idle connection holds no
+	// pooled buffer. When a read fills idleBuffer, its size doubles, up to maxIdleBuffer.
 	idleBuffer []byte
 }
 

@@ -44,7 +44,8 @@ type Authority struct {
 	cfg    Config
 	logins logins
 
-	// state caches the users and roles. It is nil if the auth table has changed since it was last read.
+	// state is a cache of the users and roles. A change of the auth table resets it to nil until the table is read
+	// again.
 	state atomic.Pointer[auth.State]
 	// invalidations counts the calls of Invalidate.
 	invalidations atomic.Uint64
@@ -148,8 +149,8 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token's auth revision is newer than that of this member's users and roles, for example because
-			// another cluster issued it. As in etcd, such a token permits writes but not reads.
+			// The token has a newer auth revision than this member, for example because another cluster issued the
+			// token. As in etcd, such a token permits writes but not reads.
 			err = auth.ErrAuthOldRevision
 		}
 		return err

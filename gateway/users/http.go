@@ -103,7 +103,7 @@ func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn L
 // maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
 const maxLogins = 256
 
-// logins caches tokens by a hash of name and password.
+// logins is a cache of tokens. Its key is a hash of the user's name and password.
 type logins struct {
 	mu     sync.Mutex
 	tokens map[[sha256.Size]byte]string

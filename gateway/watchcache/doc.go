@@ -13,7 +13,7 @@
 //	                       stream ── Next ──> gateway
 //	                         ^
 //	                         │ watchers that are behind read on their stream's goroutine:
-//	                       window, else a buffer, else the store
+//	                       the window, a buffer or the store, tried in this order
 //
 // A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
 // and all watchers share each [Event]. So a slow client pins only the last result of Next in the server's memory.
@@ -60,7 +60,7 @@
 //     So a stream can load Hub.fanned and then check a watcher. If the watcher is neither queued
 //     nor behind, it has received everything up to the loaded revision.
 //  5. Next returns a progress notification with revision R only after it has delivered all events at or
-//     below R to the watchers concerned. R is not below any revision that the stream has shown.
+//     below R to the watchers concerned. R is at least as high as every revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a buffer, and for updates of
 //     objects.
 //  7. A buffer holds every event of its resource with a revision above eventBuffer.start, up to

@@ -31,17 +31,16 @@ const (
 	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
 	// is listed only once is not worth caching.
 	loadAfter = 2
-	// retryAfter delays the next attempt after a resource's objects have failed to load. This many list requests must
-	// miss the cache first.
+	// retryAfter is how many list requests must miss the cache before a failed load of a resource's objects is retried.
 	retryAfter = 100
 	// objectsShare limits how much of the cache one resource's objects may take. They are loaded only if they fit into
 	// Config.MaxBytes/objectsShare bytes. Once loaded, they may grow to twice that size.
 	//
-	// Larger resources are read through the store's block cache, which needs less memory. Caching their objects would
-	// save a third of the CPU time of a list, but would more than double the memory use of a small store.
+	// A resource above this limit is read through the store's block cache, which needs less memory. Caching its objects
+	// would save only a third of a list's CPU time. In return, the memory use of a small store would more than double.
 	objectsShare = 8
-	// unusedAfter protects recently read resources from eviction. Loading one resource may evict the objects of
-	// another only if the cache has had this many hits since those objects were last read.
+	// unusedAfter is the number of cache hits after which a resource counts as unused, if none of the hits was on that
+	// resource. A load of objects may evict only the objects of unused resources.
 	unusedAfter = 100
 )
 
@@ -54,8 +53,8 @@ type resource struct {
 
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
-	// missedLists counts the list requests that have missed the cache since the last load. A failed load makes the
-	// count negative, to delay the next attempt.
+	// missedLists counts the list requests that have missed the cache since the last load of the objects. A new load
+	// starts when the count reaches loadAfter. A failed load makes the count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the value of resources.clock at this resource's last cache hit. That clock is a counter that advances
 	// with every hit on any resource.
@@ -74,8 +73,8 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default limit on the number of events in a resource's buffer. rs.sizes overrides it for individual
-	// resources. A limit of zero disables the resource's cache.
+	// events limits the number of events in each resource's buffer, unless resources.sizes has another limit for the
+	// resource. A limit of zero disables the resource's cache.
 	events int
 	sizes  map[string]int
 
@@ -92,9 +91,10 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which the [eventBuffer] of a newly cached resource begins.
+	// origin is the start revision for each new [eventBuffer]: the buffer holds its resource's events above origin.
 	//
-	// Invariant: every resource that has had an event above origin already has a buffer.
+	// Invariant: every resource that has had an event above origin already has a buffer. So a new buffer lacks no
+	// event.
 	origin int64
 	// created counts the resource structs created so far. It supplies resource.serial.
 	created int64
@@ -128,15 +128,16 @@ func (rs *resources) close() {
 // get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// getOrCreate returns the resource of a path, creating it if needed. It returns nil if the path is nil or too long,
-// if its cache is disabled, or if maxResources is reached.
+// getOrCreate returns the resource of a path, and creates the resource if needed. The result is nil if the path is nil
+// or too long, if caching is disabled for the resource, or if a new resource would exceed maxResources.
 func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Use the same copy of the map for the lookup and the maxResources check, both here and under the lock below.
-	// Between two reads of the map, another goroutine could add this resource and fill the map. getOrCreate would then
-	// return nil for an existing resource, and that resource's buffer would silently miss an event.
+	// The lookup and the maxResources check must use the same copy of the map. The same holds under the lock below.
+	//
+	// With two copies, another goroutine could add this resource in between, and reach maxResources. getOrCreate would
+	// then return nil for an existing resource, whose buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -244,8 +245,8 @@ func (rs *resources) shrinkBuffers() {
 		}
 		// Halve every buffer that is larger than limit / (2 * number of resources).
 		//
-		// The smaller buffers add up to at most half of the limit, so the larger ones hold more than half. Halving them
-		// frees about a quarter of the limit or more, so the buffers rarely need to shrink.
+		// The total size exceeds the limit, and the smaller buffers add up to at most limit/2. So the larger buffers
+		// hold more than limit/2. Halving them frees about limit/4 or more, which keeps calls of shrink rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
@@ -299,8 +300,10 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend inserts older events before each resource's cached events. The older events cover the revisions in
-// (base, to]. It is called once. REQUIRES: Hub.publishMu is held.
+// prepend inserts the events of the revisions in (base, to] before each resource's cached events. prepend is called
+// only once.
+//
+// REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
 	if rs.of == nil {
 		return

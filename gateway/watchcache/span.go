@@ -12,7 +12,8 @@ type span struct {
 
 	// fresh holds new events until flush appends them to span.log. Hub.mu guards it.
 	fresh []*Event
-	// listed is set while the span is in Hub.logs, the queue of spans to trim old events from. Hub.mu guards it.
+	// listed is true while the span is in the queue Hub.logs. The hub trims old events from the spans in that queue.
+	// Hub.mu guards this field.
 	listed bool
 	// spare is an empty slice that takeIdleLocked reuses, to save an allocation. The hub's goroutine owns it.
 	spare []*Watcher
@@ -55,7 +56,7 @@ func (sp *span) upper() []byte {
 	return sp.end
 }
 
-// contains reports whether key is in the range [start, end), where end has the meaning of etcd's range end.
+// contains reports whether key is in a range. start and end have the meaning of etcd's key and range_end.
 func contains(start, end, key []byte) bool {
 	if len(end) == 0 {
 		return bytes.Equal(start, key)
@@ -116,8 +117,8 @@ func (sp *span) dropUpTo(rev int64) bool {
 	return sp.head < len(sp.log)
 }
 
-// dropLocked drops the n oldest events. A watcher that has not read them will find its cursor below sp.base, and must
-// then catch up by itself.
+// dropLocked drops the n oldest events from the span's log. A watcher that has not read them must then catch up by
+// itself. It notices this because its cursor is below sp.base, the sequence number of the oldest remaining event.
 func (sp *span) dropLocked(n int) {
 	clear(sp.log[sp.head : sp.head+n])
 	sp.head += n

@@ -2,16 +2,16 @@
 // user made a change: gateway/authors adds the requests to the log, and matches them with the versions of keys in the
 // history (storage/history).
 //
-// The log is a Pebble database of its own in the history's directory, and is not part of raft's state. kube-apiserver
-// reports a request to only one member. That member also puts the request into its outbox, a table from which the other
-// members copy it (follow.go).
+// The log is a separate Pebble database in the history's directory, and is not part of raft's state. kube-apiserver
+// reports a request to only one member. That member stores the request, and also adds it to a table called the outbox.
+// The other members copy requests from that outbox (follow.go).
 //
 // # Layout
 //
 //	key                                                               value
 //	'c' member (8)                                                    cursor (8): the last entry copied from its outbox
 //	'f' 0 (8)                                                         minute (8): earlier requests were deleted for lack of room
-//	'o' sequence (8)                                                  requests as JSON, one a line
+//	'o' sequence (8)                                                  requests as JSON, one per line
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //
 // In this table:

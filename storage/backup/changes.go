@@ -12,8 +12,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. A member writes it. The
-// repository stores it compressed, as a segment or as part of an incremental backup. It is a sequence of records:
+// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. Members write change
+// sets. The repository stores them compressed, as segments or as parts of incremental backups.
+//
+// A change set is a sequence of records:
 //
 //	kind (1 byte) | length (uvarint) | payload
 //
@@ -46,10 +48,10 @@ const (
 
 // ChangesHead describes a change set.
 type ChangesHead struct {
-	// After and To delimit the set's revisions. After is excluded, and To is included.
+	// After and To are the bounds of the change set. It covers the revisions in (After.Revision, To.Revision].
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
-	// Time is a moment at which the member was at the set's last revision, according to the member's clock.
+	// Time is a time at which To.Revision was the member's current revision. It comes from the member's clock.
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
@@ -179,10 +181,10 @@ func (w *ChangesWriter) text(b []byte) {
 	w.payload = append(w.payload, b...)
 }
 
-// record writes one record, whose payload is w.payload followed by rest.
-func (w *ChangesWriter) record(kind byte, rest []byte) {
-	w.frame = binary.AppendUvarint(append(w.frame[:0], kind), uint64(len(w.payload)+len(rest)))
-	for _, part := range [...][]byte{w.frame, w.payload, rest} {
+// record writes one record of the change set. The record's payload is w.payload followed by tail.
+func (w *ChangesWriter) record(kind byte, tail []byte) {
+	w.frame = binary.AppendUvarint(append(w.frame[:0], kind), uint64(len(w.payload)+len(tail)))
+	for _, part := range [...][]byte{w.frame, w.payload, tail} {
 		w.sum = crc32.Update(w.sum, castagnoli, part)
 		if _, err := w.out.Write(part); err != nil {
 			w.err = fmt.Errorf("cannot write the changes: %w", err)

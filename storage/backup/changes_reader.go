@@ -29,7 +29,7 @@ type ChangesReader struct {
 	payload bytes.Buffer
 	// sum is the checksum of the records before the current one.
 	sum uint32
-	// nextSum is the checksum of all records read so far. It becomes ChangesReader.sum when the next record is read.
+	// nextSum is like ChangesReader.sum, but also covers the current record.
 	nextSum uint32
 	main    int64
 	err     error
@@ -74,8 +74,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the revision of the next version that predates the change set and still exists (see
-// [ChangesWriter.AddKept]). ok is false if there are no more.
+// NextKept returns the revision of the next kept version. A kept version is older than the change set, and a restore
+// must not drop it (see [ChangesWriter.AddKept]). ok is false if there are no more kept versions.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

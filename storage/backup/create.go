@@ -111,7 +111,7 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 }
 
 // has reports whether f is stored with the expected size. A file of the wrong size counts as missing, so it is written
-// again. That also repairs the older backups that use it.
+// again. The new copy also repairs the older backups that share the file.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {

@@ -55,8 +55,9 @@
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
-//  3. Prune does not start while a Creation holds a lock, because no manifest names that backup's files yet.
-//     If Prune loses its lock later, it still removes nothing that a new backup uses: see [Repository.Prune].
+//  3. Prune does not start while a Creation holds a lock. The new backup has no manifest yet, so its files would look
+//     unused. If Prune loses its own lock later, it still removes nothing that a new backup uses: see
+//     [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see nextSteadyTime in retention.go.
 //

@@ -13,8 +13,8 @@ import (
 //	prefix bytes | 0x00 | main revision, 8 bytes | sub revision, 4 bytes | length
 //	             '------+------------- only with a version --------------------'
 //
-// The sub-revision is omitted if it is 0. The last byte holds the length of the suffix, and counts itself.
-// In a key without a suffix, the last byte is the 0x00, which then reads as a length of 0. A prefix must not be
+// The sub-revision is omitted if it is 0. The last byte is the length of the suffix, including that byte.
+// A key without a suffix ends with the 0x00, so its last byte also gives the right length: 0. A prefix must not be
 // empty, because Pebble's tables cannot hold such a key.
 //
 // CockroachDB uses the same key layout for its wall time and logical time. So Pebble's comparer, columnar key
@@ -56,5 +56,5 @@ func SplitVersion(key []byte) (prefix []byte, main, sub int64, err error) {
 	}
 }
 
-// Compare orders two whole keys.
+// Compare orders two engine keys: by prefix, and then from the newest version to the oldest.
 func Compare(a, b []byte) int { return cockroachkvs.Compare(a, b) }

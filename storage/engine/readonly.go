@@ -21,8 +21,7 @@ type ReadConfig struct {
 	FS FS
 	// CacheBytes bounds the block cache.
 	CacheBytes int64
-	// Fatal is called on an unrecoverable error, after which the calling goroutine exits. It is
-	// required.
+	// Fatal must be set. It is called on an unrecoverable error, and the calling goroutine then exits.
 	Fatal func(err error)
 
 	longManifest int64 // if not 0, overrides the constant longManifest; only tests set it

@@ -33,8 +33,8 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Block calls of [Replace] while the read view is open. Pebble panics if the view's rows are replaced while they
-	// are still in a memtable.
+	// Make [Replace] wait while the read view is open. Pebble panics if the view's rows are replaced while they are
+	// still in a memtable.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

@@ -32,8 +32,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. The request skips any lease that still
-	// has keys in this cluster. A later revision will delete those keys.
+	// Revokes lists the leases that were revoked or have expired at the source. A lease that still has keys in this
+	// cluster is not revoked by this request. Its keys must remain until the revision that deleted them is mirrored.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -166,7 +166,8 @@ func (r *request) mirrorGrant(g LeaseGrant) {
 	r.lease(g.ID, true)
 }
 
-// mirrorRevoke revokes a lease, unless keys are still attached to the lease after the [Mirror] request's changes.
+// mirrorRevoke revokes a lease for a [Mirror] request. It does nothing if the request's changes leave any key attached
+// to the lease.
 func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
@@ -197,9 +198,9 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions keeps the revisions that a [Mirror] request copies from being published before they are
-// applied. It reserves the request's last revision. If the request changes keys, it also reserves the revision of the
-// first change.
+// reserveMirroredRevisions reserves revisions for a [Mirror] request, so that the copied revisions are not published
+// before they are applied. It reserves the request's last revision. If the request changes keys, it also reserves the
+// revision of the first change.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		r.s.cfg.NextAt(r.changes[0].main)

@@ -22,8 +22,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease ID to the new list of groups that are allowed to attach keys to the lease. It covers only the
-	// leases whose list this batch has changed. As in Leases.Groups, the list omits the core group.
+	// joined holds this batch's updates to Leases.Groups. It maps a lease ID to all groups that may attach keys to the
+	// lease, except the core group. Leases whose groups are unchanged have no entry.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,9 +58,9 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: evaluate the batch at the newest revision that clients can see. This revision may differ from the
-		// greatest applied revision (m.base). Any revisions between the two belong to groups that the batch does not
-		// touch.
+		// NB: evaluate the batch at the newest revision that clients can see, although it may differ from the greatest
+		// applied revision (m.base). The difference is harmless: the revisions between the two changed only groups that
+		// the batch does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
@@ -139,7 +139,7 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	// Record the current time before the first revision in this group's effects.
+	// Put a timestamp into the group's effects, ahead of their first revision.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
 		if now := m.cfg.Time(); now != 0 {
 			p.effects.Time(now)

@@ -265,8 +265,8 @@ func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
-		// The result may include keys that this request has changed, and that deferredFilter.finish later filters out.
-		// Raise the limit by the number of changes, so that enough keys remain.
+		// deferredFilter.finish may later remove this request's changed keys from the result. Raise the limit by the
+		// number of changes, so that enough keys remain.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose

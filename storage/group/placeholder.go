@@ -11,8 +11,8 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthLending is the entry size at which Group.proposeToRaft starts to propose a placeholder instead of the
-	// entry's data. The placeholder saves raft from copying the data.
+	// worthLending is the minimum size of an entry for which Group.proposeToRaft uses a placeholder. Raft then copies
+	// only the short placeholder, and not the entry's data.
 	worthLending = 1 << 10
 	// lentFormat is the first byte of a placeholder. No real entry begins with this byte. The rest of the placeholder
 	// is an index into Group.lent, which holds the entry's real data.
@@ -47,19 +47,19 @@ func isPlaceholder(e *raftpb.Entry) bool {
 	return len(d) == lentBytes && d[0] == lentFormat
 }
 
-// resolvePlaceholders puts the real data back into the entries of rd that [Group.proposeToRaft] proposed as short
-// placeholders. It must be called for every Ready.
+// resolvePlaceholders replaces each placeholder in rd with the entry's real data (see [Group.proposeToRaft]). It must
+// be called for every Ready.
 //
-// No placeholder in rd comes from another member, because incoming messages that contain one are rejected (see
+// All placeholders in rd come from this member, because incoming messages with a placeholder are rejected (see
 // message_check.go).
 func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	if len(g.lent) == 0 {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// Restore the real data in outgoing messages too, because they can hold entries that are not in rd.Entries. This
-	// happens if a newer leader has overwritten an entry after raft put it in a message. The receiver may still accept
-	// that entry.
+	// Resolve the placeholders in outgoing messages too. A message can hold an entry that is missing from rd.Entries: a
+	// newer leader may have overwritten the entry after raft created the message. The message's receiver may still
+	// accept the entry, and then needs its real data.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries()) // Usually the same entries as rd.Entries.

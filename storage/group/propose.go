@@ -156,12 +156,13 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		g.seq.number++
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the raft term has changed, because the members may then have stored a commit index that is
-			// too low. A new leader's commit index can be out of date until the leader commits an entry of its own
-			// term.
+			// The members have stored the commit index that the leader sent with the empty entry. A new leader's commit
+			// index can be too low until that leader commits an entry of its own term. So try again if the term has
+			// changed.
 			//
-			// If the term is still appliedTerm, the leader had already committed such an entry: the last one applied
-			// here.
+			// If the term is still appliedTerm, the leader's commit index was high enough. The entry that was last
+			// applied here before the proposal has that term, so the leader had already committed an entry of its own
+			// term.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -298,8 +299,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the size in bytes from which a request counts as large. evaluateEntry does not preallocate the whole
-// buffer for an entry that consists of a single large request.
+// largeRequest is a request size in bytes. If an entry consists of one request of at least this size, evaluateEntry
+// starts with a small buffer instead of preallocating the full size.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -395,8 +396,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	// Confirm that this member still leads the core group. If it does not, a new sequencer may have acknowledged writes
 	// that these requests did not see.
 	//
-	// Waiting for an entry in flight to commit is no substitute: that entry can still commit after a new sequencer has
-	// acknowledged writes.
+	// The commit of an entry in flight would not prove leadership. Such an entry can still commit after a new sequencer
+	// has acknowledged writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

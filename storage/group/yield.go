@@ -3,12 +3,12 @@ package group
 import "go.etcd.io/raft/v3/raftpb"
 
 // yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader does not
-// lose its leadership. It changes nothing that evaluation depends on. The evaluator and Group.cut call it. It must not
-// be called from within handleReady.
+// lose its leadership. It changes nothing that evaluation depends on. Its callers are the evaluator and Group.cut.
+// yieldToRaft must not be called from within handleReady.
 //
 // NB: yieldToRaft does not return if a write to the log fails. The loop then ends, and Group.failAll fails all
-// unanswered requests. So before each call, every unanswered request must be stored exactly once where failAll finds
-// it, such as in g.queue or g.cutting.
+// unanswered requests. So before each call, every unanswered request must be in exactly one of the places that failAll
+// visits, such as g.queue or g.cutting.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {
@@ -22,8 +22,8 @@ func (g *Group) yieldToRaft() {
 	g.handleReady()
 }
 
-// handleRaft processes the raft messages taken from the group's inbox, and adds the reads taken from it to
-// g.reads.waiting.
+// handleRaft processes the inputs that were taken from the group's inbox. It handles the raft messages, and adds the
+// reads to g.reads.waiting.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

@@ -17,7 +17,8 @@ import (
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
 // NotKept returns the names of the resources in span for which the history is turned off. It omits
-// [route.EphemeralResources]. In the result, "*" stands for all resources that use the default history limits.
+// [route.EphemeralResources]. If the history is off by default, the name "*" stands for all resources without a setting
+// of their own.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
@@ -27,8 +28,9 @@ func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	return names
 }
 
-// Since returns how far back the history of span reaches, given the age and size limits. It returns the zero time if no
-// version has been deleted because of these limits yet. ok is false if the history is turned off for a part of span.
+// Since returns the earliest time that the history of span still covers, given the age and size limits. If these limits
+// have never caused a deletion, the result is the zero time. ok is false if the history is turned off for a part of
+// span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := st.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -109,8 +111,8 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how long before the requested time ReadSince starts to read. It allows for clock skew: if a sequencer's
-// clock is behind, versions are stored in an earlier [slot] than they should be.
+// slack is subtracted from the start time of ReadSince, to allow for clock skew. If a sequencer's clock is behind,
+// versions are stored in an earlier [slot] than they should be.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may

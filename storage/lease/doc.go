@@ -15,9 +15,10 @@
 //     any changes of leader. A new primary gives every lease the time left at its last checkpoint,
 //     or else its full TTL, plus an extension.
 //  2. A lease that [Lessor.Expired] has returned is not renewed until the next Promote or the end of a Pause,
-//     because its revocation may already be in the log. A late renewal waits for the outcome.
+//     because its revocation may already be in the log. A renewal of such a lease waits for the outcome of
+//     the revocation.
 //  3. A checkpoint cannot undo a later renewal. [Lessor.Renew] waits for any checkpoint of the lease that
-//     is in flight. If a checkpoint is or may be stored, Renew tells its caller to clear it.
+//     is in flight. If the lease might have a stored checkpoint, Renew tells its caller to clear that checkpoint.
 //  4. Leases expire only on the primary.
 //
 // # Time

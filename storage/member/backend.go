@@ -54,7 +54,7 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that this group completed before its latest fence. A fence is
+	// completed is the ID of this group's last completed multi-group change, as of the group's latest fence. A fence is
 	// the log entry that begins a sequencer's epoch.
 	completed atomic.Uint64
 }
@@ -147,7 +147,7 @@ func (be *backend) maxCompacted() int64 {
 	return compacted
 }
 
-// noBulkDeleteAfter reports whether no group has applied a bulk delete after rev.
+// noBulkDeleteAfter reports whether every bulk delete that the groups have applied is at or below rev.
 func (be *backend) noBulkDeleteAfter(rev int64) bool {
 	return !slices.ContainsFunc(be.stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
 }

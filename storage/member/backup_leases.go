@@ -93,9 +93,9 @@ func (l *leases) grantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
-// changedSince returns the changes to leases after cursor c. If the journal has already dropped some of those
-// changes, changedSince returns every lease instead, and all is true.
-func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, all bool, err error) {
+// changedSince returns the changes to leases after cursor c. If the journal has already dropped some of those changes,
+// changedSince returns every lease instead, and sets isFullList.
+func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, isFullList bool, err error) {
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil
 	}

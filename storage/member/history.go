@@ -116,8 +116,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
-		// Find this group's first revision with a timestamp after at.Time. All groups share one sequence of revisions,
-		// so that revision is an exclusive upper bound for rev.
+		// Find this group's first revision with a timestamp after at.Time. The result, rev, must be below that
+		// revision, because all groups share one sequence of revisions.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -155,10 +155,10 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's oldest timestamp, m, is later than the requested start time t. The read may have started too
-		// late, and missed versions, in two cases:
-		//   - No earlier revision has a timestamp, so the read started just before m.Revision.
-		//   - Earlier timestamps may have been deleted, because m itself is past their retention period.
+		// This group's oldest timestamp, m, is later than the requested start time. So the read may have missed
+		// versions before m.Revision. Raise h.Since to m.Revision in two cases:
+		//   - The read starts just before m.Revision, at a revision whose time is unknown.
+		//   - m is past the retention period of timestamps, so earlier timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -198,7 +198,7 @@ type extent struct {
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
-	// droppedSlots counts the ten-minute periods of versions that the history store has dropped.
+	// droppedSlots counts the slots that the history store has dropped. A slot holds the versions of ten minutes.
 	droppedSlots int64
 }
 
@@ -215,22 +215,23 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which this member has every change of group g, either in the MVCC store or in
-// the history store. It also returns the time of that revision, or zero if the time is unknown.
+// completeFrom returns rev, the revision from which this member has every change of group g. The changes are in the
+// MVCC store or in historyStore, which may be nil.
 //
-// afterGap reports whether the history store also holds older versions, separated from rev by a gap.
-//
-// The *history.Store may be nil.
-func completeFrom(a *history.Store, g mvcc.GroupID, store *mvcc.Store) (rev int64, at time.Time, afterGap bool) {
+// revTime is the time of rev, or zero if unknown. afterGap reports whether historyStore also holds older versions,
+// separated from rev by a gap.
+func completeFrom(
+	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
+) (rev int64, revTime time.Time, afterGap bool) {
 	rev = store.CompleteFrom()
-	if a == nil {
-		return rev, at, false
+	if historyStore == nil {
+		return rev, revTime, false
 	}
-	all := a.Covered(g)
+	all := historyStore.Covered(g)
 	if n := len(all); n > 0 && all[n-1].To >= rev {
 		return all[n-1].From, all[n-1].Since, n > 1
 	}
-	return rev, at, len(all) > 0
+	return rev, revTime, len(all) > 0
 }
 
 // checkNotDropped returns ErrVersionsDropped if the member dropped versions while a read still needed them. Call it
@@ -297,20 +298,20 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history is complete from revision h.Since. Its age and size limits may have dropped versions up to revision
-	// rev, so advance h.Since to rev.
+	// The history's age and size limits may have dropped versions up to revision rev. So advance h.Since, the revision
+	// from which the history is complete.
 	//
-	// Comparing only the times is not enough, because many revisions share one timestamp. h.SinceTime may therefore be
-	// later than the time at which revision h.Since was written.
+	// Compare the revisions as well as the times. Many revisions share one timestamp, so h.SinceTime may be later than
+	// the actual time of revision h.Since. A comparison of the times alone could then miss dropped versions.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// EachReplacedSize reports the size of the keys and values that were replaced or deleted, according to the history. It
-// calls fn once for each resource and each time interval of length history.Step. fn receives the start of the
-// interval, the resource's path below --etcd-prefix, and the size in bytes.
+// EachReplacedSize reports the size of the replaced or deleted versions in the history, counting keys and values. It
+// calls fn once for each resource and each time interval of length history.Step. fn receives the start of the interval,
+// the resource's path below --etcd-prefix, and the size in bytes.
 //
 // If the member has no usable history, ok is false.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {

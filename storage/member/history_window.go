@@ -33,8 +33,8 @@ type window struct {
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
-	// hi is the exclusive end of this page of versions. It is valid only if hasHi is set. Both are set when the page
-	// overflows.
+	// hi is the exclusive end of this page of versions. It is valid only if hasHi is true. The page has no end until it
+	// exceeds its size limit.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
@@ -51,8 +51,8 @@ func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
 // has reports whether a version belongs in this page of results.
 //
-// The history is read one time slot after another, and each slot is read in key order. So if key is past the end of the
-// page, has returns [history.ErrNextSlot] to skip the rest of the current slot.
+// If key is past the end of the page, the error is [history.ErrNextSlot]. A read of the history then skips the rest of
+// the current time slot. Each slot is in key order, so its remaining keys are past the end too.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -94,8 +94,8 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// v is the last version on this page. Show it if the next page begins with the same key, because the key may have a
-	// newer version there.
+	// The caller wants only changed keys, so v is shown only if its key has a newer version. v is the last version on
+	// this page. If the next page begins with the same key, a newer version may be there, so show v.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
@@ -120,9 +120,11 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and trims them to about w.limit bytes. First it drops duplicates, and versions
-// that were replaced at or before revision w.head.From. If the remaining versions still exceed the limit, shrink ends
-// this page of results earlier by lowering w.hi. The versions from w.hi on belong to the next page.
+// shrink sorts the collected versions and trims them to about w.limit bytes.
+//
+// First it drops duplicates. It also drops each version that was already replaced at revision w.head.From. If the
+// remaining versions still exceed the limit, shrink lowers w.hi, the end of this page. The versions from w.hi on belong
+// to the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -138,8 +140,9 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next page of the result. v might not be the version that was
-				// current at revision w.head.From, because a newer version may still be added to w.
+				// The result needs only the version of this key that was current at revision w.head.From. That might
+				// not be v, because a newer version may still be added to w. So leave all versions of the key to the
+				// next page.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -27,8 +27,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the highest revision at which the source cluster of a migration was found to be compacted, or 0.
-// Versions below that revision may be missing here, because the migration could not copy them.
+// mirrorBase returns the source cluster's highest compacted revision that a migration has recorded, or 0. Versions
+// below that revision may be missing here, because the migration could not copy them.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

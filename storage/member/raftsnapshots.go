@@ -31,8 +31,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Before returning, register the replica that will receive the snapshot. This keeps the log entries after the
-	// snapshot from being truncated.
+	// Register the receiving replica now, and not on the background goroutine. The registration keeps the log entries
+	// after the snapshot from being truncated.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
@@ -126,7 +126,8 @@ func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard
 	}
 }
 
-// checkStillUseful returns an error if the replica could no longer catch up from the snapshot being sent.
+// checkStillUseful returns an error if the snapshot being sent has become useless to its receiver. This happens if the
+// raft term has ended, or if the log entries after the snapshot are no longer retained.
 func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	switch {
 	case r.Status().Term != l.term:
@@ -148,8 +149,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns a low estimate of a snapshot's size, which the receiver compares with its free disk
-// space. The estimate is encoded for the snapshot's Data field, which raft ignores.
+// encodedSnapshotSize returns a conservative (low) estimate of a snapshot's size. The sender puts the result into the
+// snapshot's Data field, which raft ignores. The receiver compares the estimate with its free disk space.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {

@@ -32,15 +32,17 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
 // revision includes every write acknowledged before the call.
 //
-// The caller may have checked the request against a table, such as the auth table. It passes that table's version as
-// the last argument. Read fails with evaluate.ErrRecordsChanged if this member has applied a newer version by the end
-// of the read. A linearizable read thus detects every change to the table that was acknowledged before the call.
-func (m *Member) Read(ctx context.Context, op evaluate.Op, serializable bool, checked TableVersion) (evaluate.Result, error) {
+// If the caller has checked the request against a table, such as the auth table, checkedVersion is that table's
+// version. Read fails with evaluate.ErrRecordsChanged if this member has applied a newer version by the end of the
+// read. So a linearizable read detects every change to the table that was acknowledged before the call.
+func (m *Member) Read(
+	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
+) (evaluate.Result, error) {
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
 	})
 	if err == nil {
-		err = m.records.checkVersion(checked)
+		err = m.records.checkVersion(checkedVersion)
 	}
 	if err == nil {
 		m.metrics.countRequest(op, &res)
@@ -93,8 +95,10 @@ func (m *Member) RangeStream(
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	// The caller has checked the request against one version of a table, such as the auth table. The read must fail if
-	// the table has changed since. Compare the versions just before calling w.Begin, or after the read if w.Begin is
-	// never called.
+	// the table has changed since.
+	//
+	// Compare the versions just before w.Begin starts the answer. If w.Begin is never called, compare them after the
+	// read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {

@@ -27,8 +27,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache is a non-blocking form of checkVersion. It reports whether checkVersion would return nil. If the
-// table is not cached, it returns false.
+// isCurrentInCache reports whether the cached table is unchanged since version v. It is a non-blocking form of
+// checkVersion. It returns false if the table is not cached, and true if v names no table.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

@@ -17,8 +17,9 @@ type Adoption struct {
 	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record, such as a user or an alarm (see records.go). It is also called with an
-	// empty row name, to ask whether to keep the table's version. If Keep is nil, all records are dropped.
+	// Keep reports whether to keep a record, that is, one row of a table such as the users or the alarms (see
+	// records.go). If row is "", Keep reports whether to keep the table's version. If Keep is nil, all records are
+	// dropped.
 	Keep func(table, row string) bool
 }
 
@@ -52,9 +53,9 @@ type adopter struct {
 //     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
 //     counts, and the progress of [Store.Scrub].
 //  3. It keeps the checkpoint's leases, because leases have no revision. A key may still refer to a lease
-//     that was revoked after a.At. This happens if step 1 brought the key back, or if the key's group
-//     lagged. Adopt recreates such a lease with a minimal TTL, so that the key expires. Snapshots in
-//     etcd's format do the same (see noteLease in storage/snapshot).
+//     that was revoked after a.At. This happens if step 1 undid the key's deletion, or if the key's
+//     group had not applied the deletion yet. Adopt recreates such a lease with a minimal TTL, so that
+//     the key expires. Snapshots in etcd's format do the same (see noteLease in storage/snapshot).
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -110,8 +111,8 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group drops one group's versions that are newer than the backup, and the group's metadata from the old cluster.
-// See steps 1 and 2 of [Adopt].
+// group performs steps 1 and 2 of [Adopt] for one group. It drops the versions that are newer than the backup. It also
+// drops the metadata that belongs to the old cluster.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
@@ -173,8 +174,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach finishes the cleanup of an interrupted bulk delete d: it deletes the stale lease attachments ('a' rows) of
-// d.Lease. It keeps a row if the key is still attached to that lease at the backup's revision.
+// detach finishes the cleanup of an interrupted bulk delete d. It deletes the stale 'a' rows of d.Lease, each of which
+// attaches one key to the lease. If a key still has that lease at the backup's revision, its row stays.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -214,8 +215,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the key to the lease that it had at the backup's revision (ad.At), if any. The code above has just removed
-	// that attachment if the dropped version had the same lease.
+	// If the key had a lease at the backup's revision (ad.At), attach the key to that lease again. This is needed even
+	// if the dropped version had the same lease, because dropping a version deletes its attachment.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -223,8 +224,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core drops the old cluster's members, and the records that ad.Keep rejects (step 2 of [Adopt]). Only the core
-// group stores these. The method also writes the new closed revision ([Store.Closed]) and compacted revision.
+// core adopts the data that only the core group stores. It drops the old cluster's members, and the records that
+// ad.Keep rejects (step 2 of [Adopt]). It also writes the new closed revision ([Store.Closed]) and compacted revision.
 func (ad *adopter) core() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -246,8 +247,8 @@ func (ad *adopter) core() error {
 	})
 }
 
-// The leases method repairs the leases that group g's keys refer to (step 3 of [Adopt]). A revoked lease is recreated
-// with a minimal TTL. Its keys are then deleted when it expires.
+// leases repairs the leases that group g's keys refer to (step 3 of [Adopt]). If such a lease was revoked, it is
+// recreated with a minimal TTL. So the lease soon expires, which deletes its keys.
 func (ad *adopter) leases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {

@@ -53,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Store the difference, so that readers load a single value. If they loaded Written and freed separately, they
-	// could pair a new value with an old one, and wrongly find the quota exceeded.
+	// Store the written bytes minus the freed bytes as a single value. If readers loaded the two counts separately,
+	// they could pair a new count with an old one, and wrongly find the quota exceeded.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -141,7 +141,7 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row reads one version of key from tableData. The version's revision is at.rev. The result is valid until the iterator
+// row uses the iterator to read the stored version of key at revision at.rev. The result is valid until the iterator
 // moves.
 func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)

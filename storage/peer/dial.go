@@ -73,8 +73,8 @@ type carrier interface {
 	cut()
 	// close ends the stream and releases the connection's resources.
 	close()
-	// watch monitors the connection, and ends the stream if the other member stops responding. It returns when ctx
-	// ends, at the latest. An implementation that sends pings calls answered(roundTrip) for each reply.
+	// watch monitors the connection, and ends the stream if the other member stops responding. watch must return when
+	// ctx ends, and may return earlier. An implementation that sends pings calls answered(roundTrip) for each reply.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 

@@ -110,7 +110,7 @@ func (p *peer) setURLs(urls []string) {
 	p.kick()
 }
 
-// kick ends the current pause between connection attempts early, but not before Config.RedialMin has passed.
+// kick shortens the current pause between connection attempts. The pause still lasts at least Config.RedialMin.
 func (p *peer) kick() {
 	select {
 	case p.kicks <- struct{}{}:
@@ -134,10 +134,11 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection to the peer breaks. It is cleared when Handler.Lost reports the peer as down.
 		broken bool
-		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down. It applies to a peer
-		// that this member cannot dial, and that dials this member instead (see callback.go). A refused dial does not
-		// prove that such a peer is down. So when its connection breaks, the peer gets until graceDeadline to dial
-		// again.
+		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down.
+		//
+		// It is set when a callback connection breaks (see callback.go). The peer had opened that connection because
+		// this member cannot dial the peer. So a refused dial does not prove that the peer is down, and the peer gets
+		// some time to dial again.
 		graceDeadline time.Time
 	)
 	for {
@@ -257,8 +258,8 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed is called when an attempt to connect fails. It logs the failure, unless the previous failure at url was of the
-// same kind.
+// failed handles the error of a connection attempt. It logs the error, unless the previous error at url was of the same
+// kind.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {
@@ -337,7 +338,7 @@ func (p *peer) begin(s *outbound) {
 	p.session.Store(s)
 }
 
-// end removes s and fails its pending calls.
+// end is called when the peer's connection s has ended. It clears p.session, and fails the pending calls on s.
 func (p *peer) end(s *outbound, cause error) {
 	p.mu.Lock()
 	p.session.Store(nil)

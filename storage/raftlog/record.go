@@ -93,7 +93,7 @@ func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	return offset
 }
 
-// addSum extends the checksum to the end of buf.
+// addSum updates w.sum with the bytes of w.buf that the checksum does not cover yet.
 func (w *recordWriter) addSum() {
 	w.sum = crc32.Update(w.sum, castagnoli, w.buf[w.checksummed:])
 	w.checksummed = len(w.buf)
@@ -127,7 +127,7 @@ type item struct {
 	position Position
 	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
-	// from is the number of the oldest log file that is still needed. It is set only if kind is itemFrom.
+	// from holds a file number: that of the oldest log file still needed. It is set only if kind is itemFrom.
 	from      uint64
 	hardState []byte
 	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.

@@ -9,7 +9,7 @@
 // The buckets are those of etcd 3.7 (server/storage/schema, server/storage/mvcc):
 //
 //	bucket            key                                  value
-//	key               main (8), '_', sub (8), 't' or not   mvccpb.KeyValue; of a tombstone, only the key
+//	key               main (8), '_', sub (8), optional 't' mvccpb.KeyValue; a tombstone ('t') has only the key
 //	lease             id (8)                               leasepb.Lease: id, TTL, remaining TTL
 //	meta              consistent_index, term               8 bytes: how far raft's log was applied
 //	                  confState                            raft's configuration, as JSON
@@ -28,7 +28,8 @@
 //
 //  1. A written file contains the store at one revision, with its history from the compacted
 //     revision on.
-//  2. If a file is restored and written again, both have the same rows in the buckets key and lease.
+//  2. If a file is restored and a new file is written from the result, both files have the same rows in the
+//     buckets "key" and "lease".
 //  3. Writing and reading need memory only for a few pages and for the IDs of the leases. ReadStatus is an
 //     exception: it holds all live keys.
 //

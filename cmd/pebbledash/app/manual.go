@@ -32,13 +32,13 @@ func newCompletionCommand() *cobra.Command {
 	return cmd
 }
 
-// newManualCommand returns the "man" command. The manual page lists the server's flags, which it takes from sections.
-func newManualCommand(sections cliflag.NamedFlagSets) *cobra.Command {
+// newManualCommand returns the "man" command. The manual page lists the server's flags, which are given in flagSets.
+func newManualCommand(flagSets cliflag.NamedFlagSets) *cobra.Command {
 	cmd := newSubcommand("man", "Print the manual page: pebbledash man | man -l -")
 	cmd.Args = noArguments
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var m manual
-		m.write(cmd.Root(), sections)
+		m.write(cmd.Root(), flagSets)
 		_, err := io.WriteString(cmd.OutOrStdout(), m.String())
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// --skip-existing restores into a staging directory, whose name is --data-dir plus restoringSuffix.
+// restoringSuffix is appended to --data-dir to name the staging directory that --skip-existing restores into.
 const restoringSuffix = ".restoring"
 
 // addSkipExisting adds --skip-existing to a restore command. With the flag, the command does nothing if the data

@@ -1,6 +1,6 @@
 // Package clients tests the guarantees of etcd's Go client packages: concurrency (locks, elections and transactional
 // memory), naming, mirror, namespace, leasing, ordering and snapshot. It also tests the Lock and Election services.
 //
-// The tests run on one member, and on three members while the leader is killed and restarted. server.Resolve selects
-// the program under test: with PEBBLEDASH_CONFORMANCE_TARGET=etcd it is etcd.
+// The tests run on a single member. They also run on three members, whose leader is killed and restarted meanwhile.
+// Set PEBBLEDASH_CONFORMANCE_TARGET=etcd to test etcd instead of Pebbledash (see server.Resolve).
 package clients

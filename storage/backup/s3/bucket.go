@@ -45,8 +45,8 @@ type Config struct {
 	Region string
 	// RootCAs verifies the endpoint's certificate. If it is nil, the system's roots are used.
 	RootCAs *x509.CertPool
-	// PathStyle puts the bucket's name into the URL's path instead of its host name. If it is false, minio-go
-	// chooses the style based on the endpoint.
+	// PathStyle selects path-style URLs, in which the bucket's name is part of the path and not of the host name. If
+	// PathStyle is false, minio-go chooses the style based on the endpoint.
 	PathStyle bool
 	// Getenv reads the AWS_ variables that select credentials.
 	Getenv func(string) string
@@ -65,7 +65,7 @@ type Bucket struct {
 // New returns the Bucket that cfg describes. It sends no request.
 func New(cfg Config) (*Bucket, error) {
 	name, prefix, _ := strings.Cut(strings.TrimPrefix(cfg.Location, Scheme), "/")
-	// The errors do not quote the URLs, because they may contain a password.
+	// The URLs may contain a password, so the errors do not quote them.
 	if s3utils.CheckValidBucketName(name) != nil || strings.ContainsAny(name, ":@") || strings.Contains(prefix, "@") {
 		return nil, errors.New("--repository must be s3://bucket or s3://bucket/prefix, without credentials")
 	}
@@ -132,8 +132,8 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 
 var errSilent = errors.New("the bucket has stopped responding")
 
-// cancelWhenSilent starts and returns a timer that cancels ctx when it fires. The caller resets the timer whenever the
-// bucket responds.
+// cancelWhenSilent cancels ctx if the bucket is silent for the given time. It returns the running timer, which the
+// caller must reset whenever the bucket responds.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {

@@ -17,13 +17,13 @@ import (
 // roleLimit is the time limit for fetching the credentials of a role.
 const roleLimit = 10 * time.Second
 
-// chain looks for credentials in the same order as Amazon's SDKs: environment variables, web identity, shared
-// files, the container's role, the instance's role. The chain in minio-go is not used, because it drops all
-// errors and continues without credentials.
+// A chain looks for credentials in the same order as Amazon's SDKs: environment variables, web identity, shared files,
+// the container's role, the instance's role. minio-go has a similar type, but that type drops all errors and continues
+// without credentials.
 type chain struct {
 	getenv  func(string) string
 	current credentials.Provider
-	// last holds the credentials that were retrieved last.
+	// last holds the most recently retrieved credentials.
 	last  credentials.Value
 	clock clock.Clock
 }

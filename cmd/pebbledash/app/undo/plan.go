@@ -17,39 +17,39 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the target moment, the time that the undo returns to.
+// A Change is the history of one object since the undo's target time. The undo restores the state of that time.
 type Change struct {
-	// Ref names the object. It is derived from the object's key, which might not contain the API group. So
-	// Ref.Resource.Group may be empty for a resource that has a group.
+	// Ref names the object, based on the object's key. Some keys omit the API group, so Ref.Resource.Group may be empty
+	// even if the resource has a group.
 	Ref
-	// Existed is set if the object existed at the time that the undo returns to.
+	// Existed is set if the object existed at the undo's target time.
 	Existed bool
-	// Was holds the value that was stored at the time that the undo returns to. It is nil if the history lacks that
-	// value.
+	// Was holds the object's stored value at the undo's target time. It is nil if the history lacks that value.
 	Was []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's values before Change.Last, oldest first, starting at the undo's target moment. It is
-	// set only for PersistentVolumes.
+	// Between holds the object's earlier values, oldest first. They begin at the undo's target time, and exclude
+	// Change.Last. The field is set only for PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes calls the given function for each PersistentVolume that has changed since the undo's target moment.
+	// Volumes iterates over the PersistentVolumes that have changed since the undo's target time. It passes each one to
+	// the given function.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by their labels at the undo's target moment. If an object did not exist then, its
+	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers lists additional field managers to treat as people's tools, like kubectl, rather than as controllers.
-	// Each entry is a name pattern.
+	// Managers lists name patterns of additional field managers that act for people, as kubectl does. The plan does not
+	// treat these managers as controllers.
 	Managers []string
 }
 
-// A Plan describes how to return objects to an earlier time, called the target moment. It has a step for each object
-// that has changed since then.
+// A Plan describes how to return objects to an earlier time, called the target time. It has a step for each object that
+// has changed since then.
 type Plan struct {
 	Config
 	// Steps is complete and sorted only after Resolve has returned.
@@ -59,10 +59,10 @@ type Plan struct {
 	// ownersByUID maps a deleted object's old UID to the object's owner references. It is used to find the indirect
 	// owners of a PersistentVolumeClaim.
 	//
-	// The map holds only objects that the undo leaves to their controllers ([Follow]). Pods and run-once objects such
-	// as Jobs are left out, because their claims are not meant to outlive them.
+	// The map holds only objects that the undo leaves to their controllers (action [Follow]). It omits Pods and
+	// run-once objects such as Jobs, because a claim of such an object is meant to be deleted with the object.
 	ownersByUID map[types.UID][]metav1.OwnerReference
-	// releases holds the Helm releases that got a new revision after the time that the undo returns to.
+	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
 	// deleting lists the namespaces and CustomResourceDefinitions whose deletion is under way.
 	deleting []Ref
@@ -89,8 +89,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no steps. A [Follow] step, which leaves an object to its controller, counts
-// only if the user selected the object by resource or by name.
+// IsEmpty reports whether the plan has no relevant steps. A [Follow] step, which leaves an object to its controller, is
+// relevant only if the user selected the object by resource or by name. All other steps are relevant.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
@@ -124,7 +124,7 @@ func (p *Plan) insert(s *Step) {
 	p.Steps, p.byRef[s.Ref] = append(p.Steps, s), s
 }
 
-// chooseActionForNew chooses the action for an object that did not exist at the time that the undo returns to.
+// chooseActionForNew chooses the action for an object that did not exist at the undo's target time.
 func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	s.Action = same
 	if s.specificity == ByName {
@@ -144,7 +144,7 @@ func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	}
 }
 
-// chooseAction chooses the action for an object that existed at the time that the undo returns to.
+// chooseAction chooses the action for an object that existed at the undo's target time.
 func (p *Plan) chooseAction(s *Step, c *Change) {
 	if c.Was == nil {
 		s.skip(Refuse, "the history has no version of this object at the requested time; see --history-retention")
@@ -162,9 +162,11 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Set s.newest to the newest stored version (c.Last) if it can be compared with the old version (c.Was). Otherwise
-	// fall back to the old version. Two versions can be compared if they have the same API version and lose the same
-	// fields in decoding (see [objects.Losses]).
+	// Set s.newest to the newest stored version (c.Last). If that version cannot be compared with the old version
+	// (c.Was), use the old version instead.
+	//
+	// Two versions can be compared if they have the same API version, and if the decoder drops the same fields from
+	// both (see [objects.Losses]).
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -235,8 +237,8 @@ func undeclaredReason(by owners) string {
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// setDesiredManifest sets s.After, the manifest that the step will write, and s.Reason. It returns the object's fields
-// that the step will leave at their current values.
+// setDesiredManifest sets s.After to the manifest that the step will write. It also sets s.Reason. It returns the
+// object's fields that will keep their current values.
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
