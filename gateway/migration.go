@@ -61,14 +61,15 @@ type migration struct {
 	Name      string `json:"name"`
 	// Base is the compacted revision of the migration's first snapshot.
 	//
-	// Base must not change during a migration. Older versions of "pebbledash migrate" compare it with the compacted
-	// revision of their own snapshot. This is how they detect a gap (see GapEnd), which they cannot fill.
+	// Base must not change during a migration, because older versions of "pebbledash migrate" rely on it. They cannot
+	// fill a gap in the copied revisions (see GapEnd). They detect one by comparing Base with the compacted revision of
+	// their own snapshot.
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// cluster compacted before they were copied. Versions below GapEnd may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
-	// Empty records that this cluster held no data when migrationServer.Begin checked it. Copying from the source
-	// cluster is allowed only after this field is set.
+	// Empty is set once migrationServer.Begin has verified that this cluster holds no data. Only then may copying from
+	// the source cluster start.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`
@@ -295,7 +296,7 @@ func (m *migrations) checkSource(clusterID uint64) error {
 
 // Mirror receives batches of changes from the migration's source, and applies them in order.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
-	// Check the permission before the first batch is read, and again for each batch.
+	// Check the permission before reading any batch. The loop below repeats the check for each batch.
 	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
 		return err
 	}
@@ -442,8 +443,8 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// isSurplus reports whether a row of this cluster's auth table is absent from the source's rows. It ignores the
-	// secret that signs tokens: the source never sends that row, but a login to this cluster can create it.
+	// isSurplus reports whether an auth row exists only in this cluster, and not in the source. The secret that signs
+	// tokens is never surplus: the source does not send it, and any login to this cluster can create it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

@@ -19,11 +19,10 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration of a request. When a request starts, its queue is charged for the
-	// estimate. The charge is corrected only when the request ends.
+	// maxDurationEstimate caps the estimated duration for which a queue is charged when one of its requests starts.
 	//
-	// The estimate is the average duration (fairQueues.guess), which is far too high after a stall. Without the cap,
-	// the excess charge would delay the other requests in the queue.
+	// The estimate is a moving average (fairQueues.guess), so it is far too high after a stall. Without the cap, the
+	// excess charge would delay the queue's other requests until the overcharged request ends.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -73,11 +72,11 @@ type fairQueues struct {
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
 	// now is the virtual clock. Dispatching a request advances the clock to the virtual start time of that request's
-	// queue. If no other request is waiting, the clock advances further, to at least the start time of every queue.
+	// queue. If no other request is waiting, the clock jumps to fairQueues.latest.
 	now time.Duration
-	// latest is a time on the virtual clock (fairQueues.now). No queue has a later start time (queue.start).
+	// latest is the highest virtual start time (queue.start) that any queue has had.
 	latest time.Duration
-	// guess is how long a request is expected to hold its seats.
+	// guess is the moving average of the time for which requests hold their seats.
 	guess    time.Duration
 	arrivals uint64
 }

@@ -61,7 +61,7 @@ func spanOf(p Permission) span {
 	return span{p.Key, p.End}
 }
 
-// spans is a set of keys. After merge, the spans are sorted and disjoint.
+// spans is a set of keys, stored as a list of ranges. [spans.merge] makes the ranges sorted and disjoint.
 type spans []span
 
 func (s spans) merge() spans {
@@ -80,10 +80,10 @@ func (s spans) merge() spans {
 	return merged
 }
 
-// endsBefore reports whether s ends before begin, with a gap between them.
-func (s span) endsBefore(begin []byte) bool { return s.end != nil && bytes.Compare(s.end, begin) < 0 }
+// endsBefore reports whether s ends before the given key, and leaves a gap between its end and that key.
+func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
-// contain reports whether s covers [key, end). If end is empty or the range holds no keys, only key is checked.
+// contain reports whether s covers [key, end). If end is omitted or the range is empty, only key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

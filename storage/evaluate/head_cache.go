@@ -9,14 +9,14 @@ const headsBytes = 16 << 20
 // headOverhead is the approximate size of a cache entry without its key, in bytes.
 const headOverhead = 96
 
-// heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the
-// store would dominate their cost.
+// heads caches the metadata of recently used keys, as of the applied state. Most writes need only the metadata, and a
+// lookup in the store would dominate their cost.
 //
-// The Evaluator keeps the cache up to date with the writes that it evaluates. Any write to the group that bypasses the
-// Evaluator is followed by Evaluator.Reset.
+// The Evaluator updates the cache for the writes that it evaluates. After any other write to the group, Evaluator.Reset
+// clears the cache.
 type heads struct {
-	// young and old are the cache's two generations. New entries go into young. When young is full, it replaces old,
-	// and young starts empty again.
+	// The cache has two generations, and new entries go into the young one. When the young generation is full, it
+	// replaces the old one, and an empty young generation begins.
 	young, old map[string]headOrNone
 	bytes      int
 }

@@ -38,9 +38,8 @@ func (g *Group) yieldsElection() bool {
 // maybeCampaignInstead starts an election if this replica has just rejected a candidate whose log is out of date. term
 // is the candidate's term.
 //
-// Such a candidate may be the sequencer's replica, which skips the pre-vote when the group's leader is gone (see
-// RequestLeadership). If that candidate lost and no other replica campaigned, the group would have no leader for
-// another election timeout.
+// Campaigning at once keeps the group from being leaderless for another election timeout. An outdated candidate can get
+// this far because the sequencer's replica skips the pre-vote when the leader is gone (see RequestLeadership).
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

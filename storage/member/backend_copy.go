@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
 	// small cache is enough.
 	copyCacheBytes = 4 << 20
-	// smallShare defines a small state: one below 1/smallShare of the block cache's size. withCopy does not copy a
-	// small state, because copying it would take longer than scanning it.
+	// withCopy does not copy a state that is smaller than 1/smallShare of the block cache. Copying such a small state
+	// would take longer than scanning it.
 	smallShare = 16
 )
 

@@ -57,10 +57,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Pass the compaction to each group's store. This is necessary even if reads below rev fail already. A restored
-		// snapshot can make them fail (see Space.RaiseFloor), but does not tell the stores to compact.
+		// Tell each group's store to compact, even if reads below rev are already refused. Restoring a snapshot can
+		// raise that limit for reads (see Space.RaiseFloor) without compacting the stores.
 		//
-		// Holding c.mu keeps c.lastEffective from running while only some of the stores are updated.
+		// c.mu is held, so [compactions.lastEffective] never sees only some of the stores updated.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -3,9 +3,9 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is the group number that marks a raft message as a request from [Member.RequestProgress]. No real
-	// raft group has this number, so members of older releases ignore the message. The number is part of the protocol
-	// between members.
+	// progressGroup is a pseudo group number. [Member.RequestProgress] sends its requests as raft messages for this
+	// group. No real raft group has this number, so members of older releases ignore the message. The number is part of
+	// the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the length of RequestProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.

@@ -28,8 +28,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	// Prefer the highest revision that clients may have seen from this member, so that they do not see the revision
-	// decrease. The read can use that revision at once if the requested groups have applied every change up to it, even
-	// if other groups lag. This is common on a former sequencer, which has applied every write that it acknowledged.
+	// decrease. The read can use that revision at once if the requested groups have applied every change up to it.
+	// Other groups may still lag. A former sequencer often takes this path, because it has applied every write that it
+	// acknowledged.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
@@ -48,8 +49,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 
 // closedRevision returns the closed revision: the revision up to which this member has applied every change.
 //
-// If the member has already reported a higher revision to clients, closedRevision first waits to catch up. That wait
-// can time out, so the result can still be below the reported revision.
+// Earlier responses may have reported a higher revision, because some groups can be ahead of others. closedRevision
+// first waits for the closed revision to catch up with it. If that wait times out, the result is still lower.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -62,20 +63,20 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Wait until this member has applied everything up to the compacted revision. This wait has no timeout, because
-	// there is no older revision that could be read instead.
+	// Wait until this member has applied everything up to the compacted revision. This wait has no timeout: lower
+	// revisions are compacted, so the read cannot fall back to one.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck calls wait and returns its result, or returns errStuck if this member has stopped catching up. At every
-// tick it interrupts wait, checks [readPath.isStuck], and calls wait again.
-func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) error) error {
+// unlessStuck calls waitFn and returns its result. It returns errStuck instead if this member has stopped catching up.
+// At every tick it interrupts waitFn, checks [readPath.isStuck], and calls waitFn again.
+func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
-		err := wait(tick)
+		err := waitFn(tick)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return err
@@ -84,8 +85,8 @@ func (rp *readPath) unlessStuck(ctx context.Context, wait func(context.Context) 
 	return errStuck
 }
 
-// isStuck reports whether this member has stopped catching up, so that a read should not wait for it. It measures
-// progress by the closed revision, up to which this member has applied every change.
+// isStuck reports whether this member has stopped catching up. If so, a read should stop waiting. Progress is measured
+// by the closed revision, up to which this member has applied every change.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {

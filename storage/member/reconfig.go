@@ -237,7 +237,8 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 		}
 	})
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, group.ErrTimeout) {
-		return nil // The wait has timed out, but the membership change has succeeded.
+		// The empty entries were not applied in time, but the membership change itself has succeeded.
+		return nil
 	}
 	return err
 }
@@ -264,11 +265,11 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand its role to another member first.
+		// Hand the sequencer's role to another member first, because the sequencer must not remove itself.
 		//
-		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. If
-		// the sequencer removed itself, it could stop before the others learn that the removal is committed. In a
-		// cluster of two, the remaining member might then never learn it.
+		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. A
+		// sequencer that removed itself could stop too early. In a cluster of two, the remaining member might then
+		// never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -398,8 +399,8 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
 			// First wait for any membership change that is pending in core's log. During a pending removal, core still
-			// lists a member that the other groups may have dropped already. reconcileReplicas would add that member
-			// back to those groups.
+			// lists a member that the other groups may have dropped already. Without this wait, reconcileReplicas would
+			// add the member to those groups again.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

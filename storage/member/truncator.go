@@ -18,9 +18,9 @@ type truncator struct {
 
 // These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
 //
-// If a log is too long, the check forces a flush of the state's memtable, so that the log can be truncated. The checks
-// are infrequent because a flush is costly: it takes several syncs, and adds an sstable for Pebble to compact. A busy
-// cluster needs no forced flush, because its memtable soon fills up.
+// If a log is too long, the check forces a flush of the state's memtable, so that the log can be truncated. A flush is
+// costly: it takes several syncs, and adds an sstable for Pebble to compact. So the checks are infrequent. A busy
+// cluster does not depend on them, because its memtable soon fills up and is flushed anyway.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -33,8 +33,8 @@ func (c *Config) logCheckInterval() time.Duration {
 	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
-// loop truncates the logs after each flush of the state. The state is normally flushed when the memtable is full. If a
-// log grows by Config.SnapshotCount entries before that, loop flushes the state early.
+// loop truncates the logs after each flush of the state. The state is normally flushed when the memtable is full. An
+// earlier flush is forced if a log grows by Config.SnapshotCount entries.
 func (tr *truncator) loop(ctx context.Context) {
 	ticker := tr.cfg.Clock.NewTicker(tr.cfg.logCheckInterval())
 	defer ticker.Stop()
@@ -122,9 +122,8 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that were held for lagging replicas and are no longer needed. It also limits
-// each group's held entries to Config.HeldLogBytes. To meet that limit, it stops holding entries for the slowest
-// replicas first.
+// updateLaggards releases the log entries that lagging replicas no longer need. If a group still holds more than
+// Config.HeldLogBytes for such replicas, updateLaggards gives up on the slowest ones until the entries fit.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -6,7 +6,8 @@
 // Each member dials every other member, so each pair of members has two connections. A member sends
 // its messages, and receives the replies to its calls, over the connection that it dialed. All
 // groups share that connection. A snapshot has a connection of its own, so that it delays nothing
-// else. If member A cannot dial member B, A asks B to call back.
+// else. If member A cannot dial member B, A asks B to call back. The request travels over the
+// connection that B has dialed.
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
@@ -55,7 +56,7 @@
 // This is the protocol between members. Change it only with a new version. Fixed-width numbers are
 // big-endian. All other numbers are unsigned varints.
 //
-// The method pebbledash.Peer/Talk is a stream. After the greeting, it carries frames:
+// The method pebbledash.Peer/Talk is a stream. After a greeting (see below), it carries frames:
 //
 //	frame    record ...
 //	record   1 raft      group, length, payload

@@ -47,11 +47,11 @@ type Handler interface {
 
 	// Connected is called when a connection to a member is established.
 	Connected(member uint64)
-	// Lost is called once when a member's process is gone: the connection has broken, and nothing listens at the
-	// member's URLs.
+	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
+	// URLs. It is called at most once for each broken connection.
 	Lost(member uint64)
-	// Refused is called each time another member refuses this member's connection. If that member's Handler.Admit has
-	// failed, err is a *RemoteError or ErrBusy. Otherwise err is ErrClusterMismatch.
+	// Refused is called each time another member refuses this member's connection. If the refusal comes from that
+	// member's Handler.Admit, err is a *RemoteError or ErrBusy. Otherwise err is ErrClusterMismatch.
 	Refused(by uint64, err error)
 }
 
@@ -63,16 +63,16 @@ type Config struct {
 	// FirstState briefly describes the data that the cluster started with, such as a restored backup. It is sent when
 	// connecting to another member, which checks it with AdmitFirstState.
 	FirstState string
-	// AdmitFirstState, if set, checks the FirstState that a connecting member sends. An error refuses that member with
-	// ErrClusterMismatch. An empty FirstState is not checked.
+	// AdmitFirstState, if set, checks a connecting member's Config.FirstState, the description of its cluster's initial
+	// data. An error refuses that member with ErrClusterMismatch. An empty FirstState is not checked.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
 	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. Callbacks must then use TLS too. In a callback, this member dials a peer
-	// that cannot dial this member.
+	// TLSOnly is set if all Listeners use TLS. This member then also requires TLS when it calls back a peer that cannot
+	// dial it (see callback.go).
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -86,9 +86,8 @@ type Config struct {
 	RedialMin, RedialMax time.Duration
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
-	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice
-	// PingInterval. The dialing side closes a connection once it has been silent for MaxSilence plus one or two
-	// ping intervals.
+	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
+	// The dialing side closes a connection after a silence of MaxSilence plus one or two ping intervals.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share a gRPC message with
 	// it.
@@ -279,13 +278,13 @@ const maxPeers = 256
 // addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only by
 // asking it to call back (callback.go).
 //
-// This is needed for a peer that joined the cluster while this member was away. If that peer is now the raft leader,
-// this member must answer its messages in order to catch up. Only by catching up does it learn the peer's URLs.
+// This is needed for a peer that joined the cluster while this member was away. This member learns the peer's URLs only
+// by catching up with the raft log. But if the peer is now the leader, this member must answer it to catch up.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// If this member has no peers at all, it is still joining the cluster. It need not add the unknown peer, because it
-	// will soon learn the URLs of all peers.
+	// Add nothing if this member has no peers yet. It is then still joining the cluster, and will soon learn the URLs
+	// of all peers.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -30,8 +30,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// Extent.Bytes must be an upper bound on the size. It must also be close to the size, except in a keys-only range,
-	// where it may include the omitted values.
+	// Extent.Bytes must be an upper bound on the encoded size of the streamed key-value pairs. The bound must also be
+	// tight, except in a keys-only range: there it may include the omitted values.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

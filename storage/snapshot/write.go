@@ -66,7 +66,7 @@ type Writer struct {
 	leases []Lease
 	// leaseIDs is the set of the IDs in Writer.leases.
 	leaseIDs map[int64]bool
-	// rows and bytes are the row count and the size of the key bucket.
+	// These fields count the rows and the bytes of the bucket "key".
 	rows, bytes int64
 	key         []byte
 }
@@ -138,8 +138,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// This lease is missing because it was revoked after the snapshot's revision. The key would never expire without
-	// it, so add a lease with the same ID and a short TTL.
+	// A key refers to a lease that is missing, because the lease was revoked after the snapshot's revision. Add a lease
+	// with the same ID and a short TTL. Otherwise the key would never expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})

@@ -20,14 +20,14 @@ func scratchFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
 }
 
-// withScratch calls fn with a private temporary directory inside parent, and a progress bar that is full at total
-// bytes.
-func withScratch(cmd *cobra.Command, parent string, total int64, fn func(backup.Scratch, *progress) error) error {
+// withScratch calls fn with a private temporary directory inside parent, and with a progress bar. totalBytes is the
+// amount of work at which the bar is full.
+func withScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *progress) error) error {
 	dir, err := os.MkdirTemp(parent, "pebbledash-")
 	if err != nil {
 		return fmt.Errorf("--scratch-dir: %w", err)
 	}
-	bar := newProgress(cmd.ErrOrStderr(), cmd.Name(), total)
+	bar := newProgress(cmd.ErrOrStderr(), cmd.Name(), totalBytes)
 	defer bar.end()
 	return errors.Join(fn(backup.Scratch{FS: engine.OSFS(), Dir: filepath.Join(dir, "state"), Progress: bar.add}, bar), os.RemoveAll(dir))
 }

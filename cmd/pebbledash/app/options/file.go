@@ -32,7 +32,7 @@ type section struct {
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// If onlyListed is set, a key in this section of the configuration file is ignored unless it is in the flags map.
+	// If onlyListed is set, only the keys in section.flags have an effect. The section's other keys are ignored.
 	onlyListed bool
 }
 
@@ -183,7 +183,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.reportUnknown(path, key, n, s)
 		return
 	}
-	// An empty value counts as unset. The exception is "" for resource-groups, which means that there are no groups.
+	// An empty value counts as unset, except in `resource-groups: ""`. That setting asks for no resource groups.
 	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") {
 		return
 	}
@@ -211,7 +211,8 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	}
 	flag := r.fs.Lookup(name)
 	if flag == nil && s.prefix != "" && strings.HasPrefix(key, s.prefix) {
-		return r.lookup(strings.TrimPrefix(key, s.prefix), s) // The key already includes the prefix.
+		// The key already begins with the section's prefix, so avoid adding the prefix twice.
+		return r.lookup(strings.TrimPrefix(key, s.prefix), s)
 	}
 	if flag == nil || isCommandFlag(name) {
 		return nil
