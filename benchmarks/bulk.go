@@ -32,7 +32,7 @@ const (
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
-	// bystanderInterval is how often the [bystander] client puts its unrelated key.
+	// bystanderInterval is the pause between two puts of the [bystander], a client that writes an unrelated key.
 	bystanderInterval = 5 * time.Millisecond
 	// bystanderTime is how long the bystander (a client that writes an unrelated key) runs before the deletion, and
 	// again after it. The second period covers any work that the server defers.

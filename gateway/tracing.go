@@ -100,11 +100,12 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// childSpans defines the child spans of a call. If the call fails during a child span, that span ends with the call.
+// childSpans lists the phases of a call that get their own spans. If the call fails during a phase, that phase's span
+// ends at the same time as the call.
 var childSpans = []struct {
 	name string
-	// The fields from and to list the steps of a request at which the span may start and end. In each list, the span
-	// uses the first step that the call has reached.
+	// These two lists hold the candidate steps for the span's start and for its end. From each list, the span uses the
+	// first step that the call has reached.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

@@ -25,7 +25,7 @@ const (
 	// watches that the server has ended.
 	maxEndedIDs = 1 << 16
 
-	// autoWatchID in a request asks the server to choose an ID.
+	// autoWatchID is the watch ID that a client sends to let the server choose the ID.
 	autoWatchID = 0
 	// noWatchID marks a response that is not for one particular watch.
 	noWatchID = -1
@@ -53,8 +53,8 @@ type watchServer struct {
 	// largeResponse is a semaphore of size one. Only the stream that holds it may assemble a large response of unknown
 	// size in memory. Other streams must first compute the size of their responses (see watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes is a semaphore that limits the memory of large responses. Before a stream assembles such a
-	// response in memory, it measures the response and acquires that many bytes.
+	// measuredBytes is a semaphore that limits the total memory of large responses. A stream first computes the size of
+	// such a response. It then acquires that size from the semaphore, and only then assembles the response.
 	measuredBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
@@ -133,7 +133,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 	return err
 }
 
-// watch is one watch of a stream.
+// watch holds the state of one watch. A stream can carry many watches.
 type watch struct {
 	id       int64
 	watcher  *watchcache.Watcher

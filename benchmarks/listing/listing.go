@@ -34,7 +34,7 @@ var Methods = []Method{Whole, Pages, Stream}
 // Result describes a finished list.
 type Result struct {
 	Keys int
-	// First is the time until the first response. Took is the time until the last response.
+	// These durations run from the start of the list until its first response and its last response.
 	First, Took time.Duration
 }
 

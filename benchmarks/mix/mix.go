@@ -91,7 +91,7 @@ type run struct {
 	eventLease                     atomic.Int64
 	refused, unanswered, conflicts atomic.Int64
 	mu                             sync.Mutex // guards the field below
-	made                           []*object  // pods that run.create has added and that are not yet deleted
+	made                           []*object  // the pods created during the run and not yet deleted
 
 	cancel context.CancelCauseFunc
 }
@@ -439,8 +439,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server, which must be compacted only once. The transaction above
-		// creates a key only if the key is absent. So it succeeds only on the first visit to a server.
+		// Several addresses may lead to the same server, which must be compacted only once. The compactor transaction
+		// succeeds only once on each server, because it requires its key to be absent.
 		if !t.Succeeded {
 			continue
 		}

@@ -9,13 +9,13 @@ import (
 const (
 	// A list takes one seat per seatBytes of its answer, so a seat stands for about this much memory.
 	seatBytes = 256 << 10
-	// A count-only list takes one seat per seatKeys keys.
+	// seatKeys is the number of keys that a count-only list may count for each seat that it takes.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
 	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
-	// One list takes at most 1/listShare of the seats that all lists share.
+	// One list takes at most 1/listShare of the seats in the lists class.
 	listShare = 4
 )
 
@@ -80,8 +80,8 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	return int(1 + keys*size/seatBytes)
 }
 
-// estimateOf returns the size estimate for a list request that starts at key. A resource has two estimates: one for
-// lists of all its objects, and one for narrower lists, such as those of one namespace.
+// estimateOf returns the size estimate for a list request with the given start key. A resource has two estimates: one
+// for lists of all its objects, and one for narrower lists, such as those of one namespace.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
 		return &r.whole

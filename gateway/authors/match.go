@@ -25,7 +25,7 @@ const (
 	maxSkew = time.Second
 )
 
-// Source holds the requests that the webhook has received. *auditlog.Log implements it.
+// Source holds the requests that kube-apiserver has reported to the audit webhook. *auditlog.Log implements it.
 type Source interface {
 	Find(key string, from, to time.Time) ([]*auditlog.Request, error)
 }
@@ -47,8 +47,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find requests that target the whole collection, such as a deletecollection. Do not return yet if this lookup
-	// fails, because the requests found above may be enough to prove the author.
+	// Also find requests that target the whole collection, such as a deletecollection. An error here is handled later,
+	// because the requests for the key itself may be enough to prove the author.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -186,9 +186,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// According to managedFields, the change came from a different field manager than the request's. But
-		// managedFields is unreliable for a change that only removes fields: kube-apiserver adds no entry for it, and
-		// the client can forge the existing entries. So the request may still have made such a change.
+		// managedFields attributes the change to another field manager. This rules out the request, unless the change
+		// only removes fields. kube-apiserver adds no managedFields entry for a removal, and the client can forge the
+		// existing entries.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -284,8 +284,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Request r left the object marked for deletion and without finalizers. If the object had finalizers before, r
-		// has certainly removed it. Otherwise r may be an ordinary update, and another request may have removed it.
+		// After this request, the object was marked for deletion and had no finalizers. If it had finalizers before,
+		// the request removed the last one, and thereby deleted the object. Otherwise the request may be an ordinary
+		// update, and another request may have deleted the object.
 		if hadFinalizers {
 			return certainMatch
 		}

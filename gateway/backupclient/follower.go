@@ -18,11 +18,11 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time from the start of a successful backup to the start of an unscheduled one. Its unit
-	// is FollowConfig.Interval.
+	// minSpacing limits the rate of unscheduled backups. A Follower takes such a backup when the cluster compacts
+	// changes that the Follower has not stored yet. Without a limit, a client that keeps compacting at the newest
+	// revision would cause a backup in every FollowConfig.Interval.
 	//
-	// A Follower takes an unscheduled backup when the cluster compacts changes that the Follower has not stored yet.
-	// Without minSpacing, a client that keeps compacting at the newest revision would cause a backup in every Interval.
+	// An unscheduled backup starts at least minSpacing intervals after the start of the last successful backup.
 	minSpacing = 5
 )
 
@@ -33,7 +33,7 @@ type FollowConfig struct {
 	Repository backup.Config
 	// Interval is how often new changes are stored in the repository, as a [backup.Segment].
 	Interval time.Duration
-	// IncrementalEvery is the time between backups.
+	// IncrementalEvery is the time between two scheduled backups, whether they are incremental or full.
 	IncrementalEvery time.Duration
 	// FullEvery is the time between full backups.
 	FullEvery time.Duration
@@ -54,8 +54,8 @@ type Follower struct {
 	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// The field next holds the revision at which the follower continues to store changes. While it is nil, the follower
-	// stores no changes. A new backup sets it again.
+	// next is the position from which the follower continues to store changes. If it is nil, the follower stores no
+	// changes until a new backup begins.
 	next *position
 	// restorable is true if the stored backups and changes can restore the state at Follower.next.
 	restorable bool
@@ -72,7 +72,7 @@ type Follower struct {
 	caughtUp bool
 }
 
-// position identifies a revision of the cluster (mark), and names the [backup.Line] that contains it.
+// position identifies a revision of the cluster, together with the [backup.Line] that contains the revision.
 type position struct {
 	line string
 	mark backup.Mark
@@ -138,7 +138,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	return nil
 }
 
-// sleep waits until d has passed or wake is signaled. It returns false if ctx has ended.
+// sleep waits until d has passed or the given channel delivers a signal. It returns false if ctx has ended.
 func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	timer := f.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
@@ -150,8 +150,8 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume makes the Follower continue after the newest stored backup and the changes stored after it. It returns the
-// time until the next backup is due.
+// resume makes the Follower continue from the last revision that is stored in the repository. It returns the time until
+// the next backup is due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -202,9 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. Its age is estimated as the sum of:
-		//   - its age at the time of the previous backup, p
-		//   - one backup interval, for the time since p
+		// Take a full backup if the last full backup is older than FullEvery. Estimate that age by adding:
+		//   - the time from the last full backup to the previous backup of any kind
+		//   - one backup interval, for the time since then
 		//   - half an interval, to allow for jitter
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
@@ -244,7 +244,7 @@ func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	}
 }
 
-// extendLocked records p as the end of the backed-up data, unless the recorded end is already later.
+// extendLocked advances f.end, the newest backed-up point, to p. It never moves f.end backwards.
 func (f *Follower) extendLocked(p backup.Point) {
 	if p.Compare(f.end) > 0 {
 		f.end = p

@@ -40,7 +40,9 @@ func longCall(ctx context.Context) *Call {
 	return t.call
 }
 
-// SendLong begins an answer of size bytes. REQUIRES: CanSendLong(ctx) is true.
+// SendLong begins an answer with the given size in bytes.
+//
+// REQUIRES: CanSendLong(ctx) is true.
 func SendLong(ctx context.Context, size int) (*LongMessage, error) {
 	s := longCall(ctx)
 	if uint64(size) > math.MaxUint32 {

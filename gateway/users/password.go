@@ -85,7 +85,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 		return true
 	}
 	// Slow down guessing: pause for as long as the bcrypt comparison took. The call keeps its seat in gateway/admission
-	// meanwhile, so no other guess can use that seat. Wrong guesses thus use the CPU for at most half of a seat's time.
+	// during the pause, so no other guess can use that seat. A seat thus spends at most half of its time on the
+	// comparisons for wrong guesses.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
 		// the call.

@@ -9,8 +9,8 @@ import (
 	"github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials writes the bill of materials (SBOM) in CycloneDX's format. It lists the Go modules that are recorded in
-// the binary, and the C library.
+// materials writes the software bill of materials (SBOM) in CycloneDX's format. The SBOM lists the C library and the
+// binary's Go modules.
 func (r *release) materials(p *program) error {
 	info, err := buildinfo.ReadFile(p.binary)
 	if err != nil {

@@ -168,7 +168,7 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: left})), nil
 }
 
-// withNextRevision returns writes, followed by a write that increments the auth revision.
+// withNextRevision appends a write that increments the auth revision to the given writes.
 func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }

@@ -55,10 +55,12 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // The signature also covers a random secret from the auth table. Disabling authentication deletes the secret, and so
 // invalidates all tokens.
 //
-// As in etcd, a token expires one TTL after its last use. But each member knows only of the uses that it has served, so
-// it may refuse a token that is still in use at another member. The client then logs in again. When a member first sees
-// a token, it counts the TTL from the time of issue. It uses the issuer's clock for this, because clocks differ. As in
-// etcd, a restarted member refuses the tokens that it issued before the restart.
+// As in etcd, a token expires one TTL after its last use. Members do not tell each other about uses, so:
+//   - A member may refuse a token that is still in use at another member. The client then logs in again.
+//   - A member that sees a token for the first time counts the TTL from the time of issue. It uses the issuer's clock
+//     for this, because clocks differ.
+//
+// As in etcd, a restarted member refuses the tokens that it issued before the restart.
 //
 // There are two token formats:
 //   - versionOwn is signed with the member's own key.
@@ -164,8 +166,8 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the HMAC of the encoded token b under key. If the token's format version is [versionOwn], the auth
-// table's secret is appended to the signed bytes.
+// sign returns the HMAC of an encoded token, computed with the given key. In the format [versionOwn], the HMAC also
+// covers the auth table's secret.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
@@ -175,7 +177,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// accepts reports whether tokens with the given format version are accepted at time now.
+// accepts reports whether tokens with the given format version are accepted at the given time.
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:

@@ -1,5 +1,5 @@
-// Package history keeps the versions of keys that compactions free, up to an age and a size that the operator sets. Old
-// versions can thus be shown and restored after etcd clients can no longer read them.
+// Package history keeps old versions of keys after they are compacted, up to an age and a size that the operator sets.
+// These versions can thus be shown and restored after etcd clients can no longer read them.
 //
 // The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it fails,
 // or its disk is full, the member continues without it.
@@ -52,5 +52,5 @@
 //  3. If scrubs pass the same version to the history twice, the same row is written both times.
 //  4. Only scrubs wait for the history, and only while the history writes or trims.
 //
-// A Store may be used concurrently. A keeper is used only by the scrubs of its group.
+// A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 package history

@@ -33,7 +33,7 @@ type backups struct {
 	leases     *leases
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// open counts the open checkpoints.
+	// open is the number of checkpoints that have not been closed yet.
 	open int
 	// sums caches the checksums of files by name. While the database is open its files never change, and no
 	// name is used twice.
@@ -133,8 +133,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 // maxBulkTries is how many times a backup tries to take a checkpoint without bulk deletes, before it accepts one that
 // has them.
 //
-// Bulk deletes in a checkpoint are a problem only if an older release restores it. They then stay active, and also
-// delete keys that are written later. This release removes them during the restore ([mvcc.Adopt]).
+// Older releases restore such a checkpoint incorrectly: the bulk deletes stay active, and also delete keys that are
+// written later. This release removes the bulk deletes during the restore ([mvcc.Adopt]).
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -25,11 +25,11 @@ type Batch struct {
 	written int
 	out     Outcome
 	next    Applied
-	// main is the revision of the changes being added. sub is the lowest sub-revision that the next change
-	// may have.
+	// These fields track the revision that the batch is adding changes to. They hold its main revision, and the lowest
+	// sub-revision that the next change may have.
 	main, sub int64
-	// time is a timestamp from the log entry, in Unix milliseconds. The batch stores it with the entry's next revision.
-	// It is 0 if no timestamp is pending.
+	// time is a timestamp from the log entry, in Unix milliseconds. It waits here until the entry creates a revision,
+	// and is then stored as that revision's time. It is 0 if no timestamp is pending.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -98,16 +98,16 @@ type Outcome struct {
 	Events []*mvccpb.Event
 	// Subs holds the sub-revision of each event.
 	Subs []uint32
-	// Bulk holds the bulk deletes, in revision order. Events omits them.
+	// Bulk holds the bulk deletes, in revision order. They have no events in Outcome.Events.
 	Bulk []BulkDelete
 	// Leases are the changes of leases, in order.
 	Leases []LeaseChange
 	// Records holds the names of the record tables that the batch has changed.
 	Records []string
-	// Compactions lists the revisions of the batch's compactions, in order. Compacted is the last of them, or
-	// 0 if there are none.
+	// Compactions lists the revisions of the batch's compactions, in order.
 	Compactions []int64
-	Compacted   int64
+	// Compacted is the revision of the batch's last compaction, or 0 if it has none.
+	Compacted int64
 	// ConfChanged is set if the batch has stored raft's configuration.
 	ConfChanged bool
 	// Revision is the store's revision after the batch.
@@ -122,7 +122,8 @@ type LeaseChange struct {
 	TTL int64
 	// Remaining is the lease's remaining TTL in seconds, as recorded by a checkpoint.
 	Remaining int64
-	// Group is the group that may now attach keys to the lease (LeaseJoined), or may no longer do so (LeaseLeft).
+	// Group is the group whose permission to attach keys to the lease has changed. LeaseJoined grants the permission,
+	// and LeaseLeft withdraws it.
 	Group GroupID
 	Kind  LeaseChangeKind
 }
@@ -449,13 +450,13 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes, or has postponed the deletion of lease attachments (b.detached). A
-// lease attachment is a row that links a key to its lease. commitBulk deletes the attachments in b.detached, except
-// those that an unfinished BulkDelete needs to find a lease's keys.
+// commitBulk commits a batch that has BulkDeletes or postponed deletions in b.detached.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
+	// Delete the lease attachments, the rows that link keys to their leases. Keep those that an unfinished BulkDelete
+	// needs to find a lease's keys.
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {

@@ -11,15 +11,17 @@ import "context"
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
-	// To is the revision of the new compaction, and the revision at which the hash is computed.
+	// To is the revision of the new compaction. The hash is computed at this revision.
 	To int64
-	// sum is the checksum of the changes in (From, To]. size is the number of bytes that went into the checksum.
-	sum  uint32
+	// sum is the checksum of the changes in (From, To].
+	sum uint32
+	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash is set if sum is the complete hash at revision To, not just the checksum of the changes in (From, To].
+	// isFullHash is set if the checksum is the complete hash, and does not cover only the changes in (From, To].
 	//
-	// [NewHashTail] computes the complete hash if no key exists at To. In that case etcd's hash also covers the
-	// versions that were live at From. These versions cannot be read later, because the compaction at To deletes them.
+	// [NewHashTail] computes the complete hash if the store is empty at the new compaction's revision. etcd's hash then
+	// also covers the versions that were live at the previous compaction. The new compaction deletes these versions, so
+	// they cannot be read later.
 	isFullHash bool
 }
 
@@ -68,8 +70,10 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It hashes the
-// versions up to t.From that the compaction has kept, and combines the result with t.sum, which covers (t.From, t.To].
+// HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It combines
+// two checksums:
+//   - a new checksum of the remaining versions up to t.From
+//   - t.sum, which covers the changes in (t.From, t.To]
 //
 // compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {

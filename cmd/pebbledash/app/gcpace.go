@@ -23,15 +23,15 @@ const (
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is the shortest period of low GC activity after which the [pacer] lets the heap grow less between
-	// collections. calmRate and calmMarking define low activity.
+	// calmTime is how long GC activity must stay low before the [pacer] reduces the allowed heap growth. calmRate and
+	// calmMarking define low activity.
 	calmTime = 5 * time.Second
 	// busyRate and calmRate are thresholds, in collections per second. The [pacer] allows more heap growth between
 	// collections if the GC runs more often than busyRate. It can allow less only if the GC runs less often than
 	// calmRate.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. Above
-	// busyMarking, the [pacer] lets the heap grow more between collections. The pacer reduces that growth only while
+	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
+	// [pacer] raises the allowed heap growth if the work exceeds busyMarking. It can lower the allowed growth only if
 	// the work is below calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
