@@ -102,7 +102,7 @@ func runBulk(ctx context.Context, t *turn) error {
 	for keys := min(t.minKeys, t.keys); keys <= t.keys; keys *= 10 {
 		for _, b := range t.deleteMethods {
 			if err := t.runBulk(ctx, b, keys); err != nil {
-				return fmt.Errorf("the benchmark that deletes %d keys with %s failed: %w", keys, b.name, err)
+				return fmt.Errorf("the bulk delete benchmark failed (%d keys, method: %s): %w", keys, b.name, err)
 			}
 		}
 	}

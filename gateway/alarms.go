@@ -187,7 +187,7 @@ func (a *alarms) raise(ctx context.Context, al alarm.Alarm) bool {
 }
 
 var (
-	errNoSuchAlarm       = status.Error(codes.InvalidArgument, "pebbledash: no such alarm")
+	errNoSuchAlarm       = status.Error(codes.InvalidArgument, "pebbledash: unknown alarm type")
 	errNoSuchAlarmAction = status.Error(codes.InvalidArgument, "pebbledash: no such alarm action")
 )
 

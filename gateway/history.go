@@ -163,8 +163,9 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 	if r.Namespace != "" {
 		_, err := route.ParsePrefix(string(r.Key))
 		if err != nil || r.Key[len(r.Key)-1] != '/' || strings.Contains(r.Namespace, "/") {
-			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid namespace filter: want a namespace "+
-				"without slashes, and a key such as /registry/ (kube-apiserver's --etcd-prefix plus a slash)")
+			return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid namespace filter: "+
+				"the namespace must not contain a slash, and the key must be "+
+				"kube-apiserver's --etcd-prefix plus a slash, such as /registry/")
 		}
 	}
 	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}
@@ -179,8 +180,8 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 		return member.Moment{}, nil
 	}
 	if m.GetRevision() < 0 || m.GetTime() < 0 || m.At == nil {
-		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the interval has an invalid start "+
-			"or end: want a non-negative revision or Unix time")
+		return member.Moment{}, status.Error(codes.InvalidArgument, "pebbledash: the history request has an invalid "+
+			"From or To field: want a non-negative revision or Unix time")
 	}
 	at := member.Moment{Revision: m.GetRevision()}
 	if _, ok := m.At.(*historypb.Moment_Time); ok {

@@ -58,7 +58,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 		return nil, err
 	}
 	s.defragmented.Do(func() {
-		s.log.Info("the store needs no defragmentation; Defragment only waits for the last compaction to free space")
+		s.log.Info("the store needs no defragmentation; Defragment only waits until the last compaction has finished")
 	})
 	// To recover from a NOSPACE alarm, scripts call Compact and Defragment, and then disarm the alarm. Wait for the
 	// compaction here, so that its space is free before the alarm is disarmed.

@@ -167,7 +167,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	from := r.GetSource()
 	if from.GetClusterId() == 0 || len(from.GetName()) > maxSourceName || r.Base < 0 {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request to begin a migration: "+
-			"want a source cluster ID, a source name within the length limit, and a non-negative base revision")
+			"the source cluster ID is missing, the source name is too long, or the base revision is negative")
 	}
 	if from.ClusterId == s.headers.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
@@ -304,7 +304,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 	case token := <-s.mirrors:
 		defer func() { s.mirrors <- token }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams: %d are already running", maxMirrors)
+		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams (limit %d)", maxMirrors)
 	}
 	ctx := stream.Context()
 	for {
@@ -357,8 +357,8 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	for {
 		appendMirrored(op, r.Revisions)
 		if evaluate.Size(op) > maxMirrorBytes {
-			return nil, 0, status.Errorf(codes.ResourceExhausted, "pebbledash: a revision of the source is too large to migrate: "+
-				"its batch exceeds %d bytes", maxMirrorBytes)
+			return nil, 0, status.Errorf(codes.ResourceExhausted,
+				"pebbledash: a batch of migrated changes exceeds the limit of %d bytes", maxMirrorBytes)
 		}
 		if !r.More {
 			return op, clusterID, nil

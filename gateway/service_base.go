@@ -47,6 +47,6 @@ func (s *serviceBase) streamFailed(ctx context.Context, err error, failures inte
 		s.log.Debug("a client disconnected from its stream", slog.Any("error", err))
 		return
 	}
-	s.log.Warn("a stream failed", slog.Any("error", err))
+	s.log.Warn("a watch or lease keep-alive stream failed", slog.Any("error", err))
 	failures.Inc()
 }

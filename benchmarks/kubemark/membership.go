@@ -65,7 +65,7 @@ func (s *store) memberID(ctx context.Context, endpoints []string, predicate func
 			return strconv.FormatUint(m.ID, 16), nil
 		}
 	}
-	return "", fmt.Errorf("no matching member in the member list: %s", out)
+	return "", fmt.Errorf("the requested member is not in the member list: %s", out)
 }
 
 func (s *store) removeMember(ctx context.Context, endpoints []string, name string) error {

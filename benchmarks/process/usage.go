@@ -115,7 +115,7 @@ func field(text []byte, name string) (int64, error) {
 		}
 		return strconv.ParseInt(string(words[0]), 10, 64)
 	}
-	return 0, fmt.Errorf("process: cannot find field %q in %q", name, text)
+	return 0, fmt.Errorf("process: field %q is missing from a /proc file; the file contains %q", name, text)
 }
 
 // DiskBytes returns the disk space that the data directory uses.

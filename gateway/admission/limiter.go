@@ -121,7 +121,7 @@ func New(cfg Config) (*Limiter, error) {
 	l.healthKey = l.prefix.Join("health")
 	l.leaseRoots = []string{l.prefix.Join("leases"), l.prefix.Join("masterleases")}
 	if cfg.MaxInflight < 0 || cfg.MaxMutatingInflight < 0 {
-		return nil, errors.New("admission: a limit must not be negative")
+		return nil, errors.New("admission: MaxInflight and MaxMutatingInflight must not be negative")
 	}
 	l.maxWidth = DefaultMaxInflight / 2 / listShare
 	if n := cfg.MaxInflight; n > 0 {
@@ -145,7 +145,7 @@ func New(cfg Config) (*Limiter, error) {
 			return nil, fmt.Errorf("admission: cannot set a limit for resource %q: the name is reserved", otherName)
 		}
 		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
-			return nil, fmt.Errorf("admission: conflicting request limits are set for %s", path)
+			return nil, fmt.Errorf("admission: resource %s has two different request limits", path)
 		}
 	}
 	l.register(cfg.Registerer)

@@ -34,9 +34,10 @@ const (
 
 var (
 	errNoEventList   = errors.New("the request body is not a JSON-encoded audit.k8s.io/v1 EventList")
-	errEventTooLarge = fmt.Errorf("an event is larger than %d MiB; set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
-	errBusy          = errors.New("too many batches of audit events are being received at once")
-	errFuture        = errors.New("an event's timestamp is in the future; synchronise the clocks of kube-apiserver and this member")
+	errEventTooLarge = fmt.Errorf("an audit event is larger than %d MiB; "+
+		"set kube-apiserver's --audit-webhook-truncate-enabled", maxEventBytes>>20)
+	errBusy   = errors.New("too many batches of audit events are being received at once")
+	errFuture = errors.New("an event's timestamp is in the future; synchronise the clocks of kube-apiserver and this member")
 )
 
 // Sink stores the requests that the webhook receives. *auditlog.Log implements it.

@@ -29,7 +29,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	}
 	head := msg.GetHead()
 	if head == nil {
-		return errors.New("the server's first message does not describe a backup")
+		return errors.New("the server's first message has no backup header")
 	}
 	m := manifestOf(head)
 	if isOfSuspect(m) && !c.acceptsSuspect {
@@ -118,7 +118,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 	case err == nil:
 		return errors.New("the server sent a message after the last file")
 	case !errors.Is(err, io.EOF):
-		return fmt.Errorf("the stream failed after the last file: %w", err)
+		return fmt.Errorf("the backup stream failed after all files were received: %w", err)
 	}
 	return nil
 }

@@ -87,7 +87,7 @@ func (s *segmenter) storeLast(ctx context.Context) {
 		}
 	}
 	if timedOut {
-		s.cfg.Logger.Warn("timed out storing the last changes during shutdown", "limit", lastSegmentLimit)
+		s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
 	} else {
 		s.cfg.Logger.Warn("could not store the last changes before shutdown", "error", err)
 	}

@@ -112,7 +112,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	case hasSlash:
 		return scope{}, err
 	}
-	return scope{}, status.Errorf(codes.NotFound, "no namespace or resource is named %q", of)
+	return scope{}, status.Errorf(codes.NotFound, "no such namespace or resource: %q", of)
 }
 
 // resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.

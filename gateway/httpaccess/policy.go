@@ -120,7 +120,7 @@ func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
 		p.log.Warn("refused an HTTP request for a host that is not in --host-whitelist",
 			slog.String("host", host), slog.Int("suppressed", skipped))
 	}
-	http.Error(w, "pebbledash: this host name is not in --host-whitelist, so the server does not accept it without TLS",
+	http.Error(w, "pebbledash: the requested host name is not in --host-whitelist; add it to the flag, or use TLS",
 		http.StatusMisdirectedRequest)
 }
 

@@ -35,7 +35,7 @@ const (
 )
 
 // errTooLarge means that a revision does not fit into one batch. It cannot be split, because a revision is atomic.
-var errTooLarge = errors.New("the revision is too large to migrate")
+var errTooLarge = errors.New("the revision changes too much data to be migrated")
 
 // sentBatch describes a batch in flight.
 type sentBatch struct {
@@ -231,7 +231,7 @@ func (b *batch) receive(sendErr error) error {
 			// Blame the last revision of the refused batch. An oversized revision fills its batch, so no other revision
 			// can follow it there.
 			revision := b.sent[0].lastRevision
-			return fmt.Errorf("source revision %d: %w; if it deletes many keys, compact the source at "+
+			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+
 				"the destination reported: %w",
 				revision, errTooLarge, revision+spreadRevisions, err)

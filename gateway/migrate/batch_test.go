@@ -155,7 +155,7 @@ func (s *refusingStream) Recv() (*migrationpb.MirrorResponse, error) {
 func TestTooLargeRevision(t *testing.T) {
 	t.Parallel()
 	for _, isClosed := range []bool{false, true} {
-		stream := &refusingStream{err: status.Error(codes.ResourceExhausted, "its batch exceeds 33554432 bytes")}
+		stream := &refusingStream{err: status.Error(codes.ResourceExhausted, "a batch exceeds the limit")}
 		b := &batch{m: &mirror{source: &migrationpb.Source{}}, stream: stream}
 		b.begin()
 		require.NoError(t, b.startRevision(t.Context(), 2))
@@ -163,7 +163,7 @@ func TestTooLargeRevision(t *testing.T) {
 		stream.isClosed = isClosed
 		require.NoError(t, b.startRevision(t.Context(), 3))
 		err := b.drain(t.Context())
-		require.ErrorContains(t, err, "source revision 3: the revision is too large")
+		require.ErrorContains(t, err, "source revision 3: the revision changes too much data")
 		require.ErrorContains(t, err, "compact the source at revision 103 or later")
 		require.False(t, isTransient(err))
 	}

@@ -82,7 +82,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	}
 	for key, revision := range g.snapshotKeys {
 		if revision <= at && revision != have[key] {
-			return nil, fmt.Errorf("key %q has revision %d in the source, but not in the destination: %w",
+			return nil, fmt.Errorf("the destination is missing a write to key %q at source revision %d: %w",
 				key, revision, errRestored)
 		}
 	}

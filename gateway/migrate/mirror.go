@@ -334,7 +334,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	case lost > 0:
-		return fmt.Errorf("%w; the source's writes after revision %d were not copied (revisions lost: %d)",
+		return fmt.Errorf("%w, but the source was written to after revision %d; "+
+			"the destination is missing %d revision(s)",
 			ErrFinished, st.FinishedRevision, lost)
 	}
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)

@@ -33,7 +33,7 @@ var (
 	// ErrMetadataOnly means that only the metadata of an object can be read.
 	ErrMetadataOnly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
 
-	errDamaged = errors.New("the value begins like a Kubernetes object, but cannot be decoded")
+	errDamaged = errors.New("the value looks like a Kubernetes object, but cannot be decoded")
 )
 
 // EncryptedError means that kube-apiserver has encrypted a value.
@@ -116,7 +116,7 @@ func unframe(value []byte) ([]byte, error) {
 		return nil, fmt.Errorf("the value uses an unknown compression algorithm (%d)", how)
 	}
 	if bytes.HasPrefix(rest, frameMagic) {
-		return nil, errors.New("the value is compressed twice")
+		return nil, errors.New("the value is compressed twice, which is not supported")
 	}
 	return rest, err
 }
@@ -125,7 +125,7 @@ func unframe(value []byte) ([]byte, error) {
 func inflate(rest []byte) ([]byte, error) {
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {
-		return nil, errors.New("the compressed value declares an invalid or excessive decompressed length")
+		return nil, errors.New("the length prefix of the compressed value is malformed or too large")
 	}
 	r := flate.NewReader(bytes.NewReader(rest[n:]))
 	plain, err := io.ReadAll(io.LimitReader(r, int64(length)+1))

@@ -32,7 +32,7 @@ const (
 var (
 	// ErrTooComplex is returned if decoding a value would take too much time or memory.
 	ErrTooComplex = errors.New("the object is too complex to decode: " +
-		"it exceeds a limit on field count, nesting depth or number size")
+		"it has too many fields, is nested too deeply, or contains a number that is too long")
 
 	errMalformed = errors.New("malformed protobuf")
 )

@@ -32,8 +32,8 @@ const proxiedUser = "X-Remote-User"
 
 // errAnonymous refuses a request that bypasses kube-apiserver and has no credentials. Serving such a request would
 // circumvent kube-apiserver's RBAC. The check is made only if Config.Kubeconfig is set.
-var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: go through " +
-	"kube-apiserver, present a client certificate, or log in as a user of the store")
+var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
+	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 
 // identify authenticates a request that bypasses kube-apiserver, and returns its caller. Both the API and the console
 // use it.

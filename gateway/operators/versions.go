@@ -219,10 +219,10 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		}
 	}
 	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
-		return errors.New("invalid objectName selector: want a name without a slash, together with a resource selector")
+		return errors.New("the objectName selector requires a resource selector, and must not contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
-		return errors.New("the resource is cluster-scoped: use --all-namespaces")
+		return errors.New("cannot list a cluster-scoped resource in a namespace; use --all-namespaces")
 	}
 	if options.Continue == "" {
 		return nil

@@ -221,7 +221,7 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 }
 
 // errChunkFull ends readStore's iteration early, once it has read as many events as fit in one chunk.
-var errChunkFull = errors.New("watchcache: reached the size limit for one read of events from the store")
+var errChunkFull = errors.New("watchcache: the chunk of events is full")
 
 // readStore reads the next chunk of w's events from the store into s.events, and advances w.next past them.
 func (s *Stream) readStore(ctx context.Context, w *Watcher) error {

@@ -21,7 +21,7 @@ const (
 	cursorLen  = 8
 )
 
-var errBadCursor = errors.New("auditlog: another member sent an audit log cursor of the wrong length")
+var errBadCursor = errors.New("auditlog: another member sent a malformed cursor")
 
 // Outbox returns the next requests from this member's outbox, starting after the given cursor. The result begins with a
 // new cursor, to be passed to the next call.

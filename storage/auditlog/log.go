@@ -58,7 +58,7 @@ const (
 
 var (
 	// ErrTooMany means that Find matched more than maxFound requests.
-	ErrTooMany = errors.New("auditlog: too many audit events were found for this key in the requested time range")
+	ErrTooMany = errors.New("auditlog: the query matches too many audit events")
 
 	errClosed    = errors.New("auditlog: closed")
 	errQueueFull = errors.New("auditlog: audit events arrive faster than they can be written to disk")

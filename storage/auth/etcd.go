@@ -74,7 +74,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	if row := buckets[bucketAuth][rowEnabled]; len(row) == 1 {
 		m.Enabled = row[0] == 1
 	} else if len(row) > 0 {
-		return nil, fmt.Errorf("auth: row %s has an invalid value: %x", rowEnabled, row)
+		return nil, fmt.Errorf("auth: key %s in etcd's auth bucket has an invalid value: %x", rowEnabled, row)
 	}
 	if len(users) == 0 && len(roles) == 0 && m == (metaRow{Revision: firstRevision}) {
 		return nil, nil

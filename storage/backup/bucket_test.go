@@ -214,7 +214,7 @@ func TestFrozenBackup(t *testing.T) {
 		require.NoError(t, to.Close())
 		require.Error(t, bucket.lockErr, "no manifest was written")
 		if pruned {
-			require.ErrorContains(t, err, "a file was removed during the backup")
+			require.ErrorContains(t, err, "a file of the new backup was removed from the repository")
 			require.Equal(t, before, bucket.objects)
 		} else {
 			require.NoError(t, err)

@@ -265,7 +265,7 @@ func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
 	return err
 }
 
-var errRemoved = errors.New("a file was removed during the backup")
+var errRemoved = errors.New("a file of the new backup was removed from the repository")
 
 // checkStored returns errRemoved if the repository lacks a file of m. That can happen in a bucket: if this process
 // freezes until its lock expires, a Prune may remove the file.
@@ -296,8 +296,8 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	}
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
-		return fmt.Errorf("cannot choose an ID for the new backup: repository %s contains backup %q, whose ID is not a "+
-			"timestamp; if its manifest file was renamed, restore the original name", c, m.BasedOn)
+		return fmt.Errorf("cannot choose an ID for the new backup: the last backup ID in repository %s is not a "+
+			"timestamp: %q; if that backup's manifest was renamed, restore its original name", c, m.BasedOn)
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {

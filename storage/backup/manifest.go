@@ -207,15 +207,15 @@ func (m *Manifest) check() error {
 		return fmt.Errorf("the manifest has format %d, but this binary supports only formats up to %d: %w",
 			m.Format, extendedFormat, ErrNeedsUpgrade)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("the manifest's fields contradict each other (format version %d, %d incremental backups)",
+		return fmt.Errorf("the manifest's format (%d) or number of increments (%d) does not match its other fields",
 			m.Format, len(m.Increments))
 	case m.Line != "" && !isLine(m.Line):
 		return fmt.Errorf("the manifest's field \"line\" is not a valid ID: %q", m.Line)
 	case m.Line != "" && m.Mark.Revision != m.Revision:
 		return fmt.Errorf("the manifest gives two different revisions for the backup: %d and %d", m.Revision, m.Mark.Revision)
 	case m.Revision < 1 || m.Compacted < 0 || m.Compacted > m.Revision:
-		return fmt.Errorf("the manifest's revisions are invalid: got current %d and compacted %d, "+
-			"want current >= 1 and 0 <= compacted <= current", m.Revision, m.Compacted)
+		return fmt.Errorf("the manifest's revision (%d) must be positive, "+
+			"and its compacted revision (%d) must be between 0 and that revision", m.Revision, m.Compacted)
 	case len(m.Files) == 0:
 		return errors.New("the manifest lists no files")
 	}

@@ -56,7 +56,8 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	}
 	for _, m := range c.Backups {
 		if first := c.Backups[0].ClusterID; m.ClusterID != first {
-			return nil, fmt.Errorf("repository %s has backups of several clusters (%s and %s): name a backup, or set --at; see \"pebbledash backup list\"", r, first, m.ClusterID)
+			return nil, fmt.Errorf("repository %s has backups of several clusters (%s and %s): "+
+				"specify a backup ID, or set --at; see \"pebbledash backup list\"", r, first, m.ClusterID)
 		}
 	}
 	return c.Newest("")
@@ -91,7 +92,7 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	}
 	newest := newestEnd(lines)
 	if p := newest.plan; newest.hole != nil {
-		return nil, fmt.Errorf("backup line %s is incomplete: %v; "+
+		return nil, fmt.Errorf("cannot restore the latest state of backup line %s: %v; "+
 			"to restore the latest available point (%v), use --line=%s --at=%d",
 			p.Line, newest.hole, p.Point, p.Line, p.Revision)
 	}
@@ -168,7 +169,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 	case 1:
 		return plans[0], nil
 	}
-	return nil, fmt.Errorf("the requested time or revision is ambiguous: it occurs in backup lines %s; "+
+	return nil, fmt.Errorf("the requested time or revision is ambiguous: several backup lines contain it (%s); "+
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 

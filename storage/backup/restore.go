@@ -205,8 +205,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64, partial bool) error {
 	head, from := changes.Head, rs.position
 	if head.After.Revision > from.Revision || head.To.Revision < from.Revision || head.Gap && head.After.Revision != from.Revision {
-		return fmt.Errorf("the changes from revision %d to %d do not continue the restored data, "+
-			"which ends at revision %d", head.After.Revision, head.To.Revision, from.Revision)
+		return fmt.Errorf("cannot apply the changes from revision %d to %d: "+
+			"the data restored so far ends at revision %d", head.After.Revision, head.To.Revision, from.Revision)
 	}
 	if !partial {
 		upTo = head.To.Revision

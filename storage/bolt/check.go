@@ -143,7 +143,7 @@ func (c *checker) page(id uint64, depth int, inNameTree bool, parentKey []byte) 
 // elements checks the elements of a page. The page may be stored inline in a bucket's value.
 func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, parentKey []byte) error {
 	if len(b) < headerLen {
-		return fmt.Errorf("%s is too short: %d bytes", name, len(b))
+		return fmt.Errorf("%s is too short for a page header: got %d bytes", name, len(b))
 	}
 	kind := binary.LittleEndian.Uint16(b[8:])
 	count := int(binary.LittleEndian.Uint16(b[10:]))

@@ -140,9 +140,10 @@ const maxReserveKey = 512
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Writer.Reserve must be called inside a bucket during Plan")
+		return errors.New("bolt: cannot reserve pages before the first bucket or outside a call of Plan")
 	case maxKey > maxReserveKey:
-		return fmt.Errorf("bolt: cannot reserve pages for keys of %d bytes; the limit is %d", maxKey, maxReserveKey)
+		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
+			maxKey, maxReserveKey)
 	}
 	// Reserve enough leaf pages for the worst case: each page has a header, and also leaves 1/maxWaste of its space
 	// unused. The last leaf may be almost empty.
@@ -345,7 +346,7 @@ func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint6
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)
 	if endPage > 0 && w.next > endPage && w.err == nil {
-		w.err = fmt.Errorf("bolt: %d pages were planned for the buckets, but they need %d", endPage, w.next)
+		w.err = fmt.Errorf("bolt: the buckets exceed their planned size: %d pages planned, %d needed", endPage, w.next)
 	}
 	w.next = max(w.next, endPage)
 	w.header(page, kind, count, w.next-page)

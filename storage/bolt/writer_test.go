@@ -257,7 +257,7 @@ func TestReserve(t *testing.T) {
 		return w.Reserve(1, 1, 10_000)
 	}
 	_, err := bolt.Plan(w)
-	require.ErrorContains(t, err, "cannot reserve pages for keys of")
+	require.ErrorContains(t, err, "cannot reserve pages: a key is too long")
 	layout, err := bolt.Plan(func(w *bolt.Writer) error {
 		_ = w.Bucket("b")
 		return w.Reserve(3, 3000, 17)

@@ -16,7 +16,7 @@ var (
 	ErrNotMirroring = errors.New("evaluate: no migration is running")
 	// ErrMirrorGap means that a Mirror does not continue from the current revision: some changes of the
 	// source cluster are missing.
-	ErrMirrorGap = errors.New("evaluate: earlier changes of the source cluster have not been mirrored")
+	ErrMirrorGap = errors.New("evaluate: the migration request would skip changes of the source cluster")
 )
 
 // Mirror is a request that copies changes from a source cluster, at their original revisions. Each change goes to the

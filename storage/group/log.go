@@ -119,7 +119,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	}
 	for i, e := range entries {
 		if e.Index != l.last+1 {
-			return nil, fmt.Errorf("group: the log is damaged: entry %d follows %d", e.Index, l.last)
+			return nil, fmt.Errorf("group: the log is damaged: entry %d follows entry %d", e.Index, l.last)
 		}
 		if before := l.terms[len(l.terms)-1].term; e.Term < before {
 			return nil, fmt.Errorf("group: the log is damaged: entry %d has term %d, but the previous entry has term %d",

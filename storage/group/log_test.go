@@ -246,11 +246,11 @@ func TestDamagedLog(t *testing.T) {
 		name, want string
 		damage     func(*testing.T, *logs)
 	}{
-		{"an entry is missing", "group: the log is damaged: entry 4 follows 2", func(t *testing.T, l *logs) {
+		{"an entry is missing", "group: the log is damaged: entry 4 follows entry 2", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 3), engine.Sync))
 		}},
-		{"the first entry is missing", "group: the log is damaged: entry 3 follows 1", func(t *testing.T, l *logs) {
+		{"the first entry is missing", "the log is damaged: entry 3 follows entry 1", func(t *testing.T, l *logs) {
 			t.Helper()
 			require.NoError(t, l.db.Delete(entryKey(nil, mvcc.CoreGroup, 2), engine.Sync))
 		}},

@@ -23,10 +23,10 @@ func (g *Group) Step(m *raftpb.Message) {
 
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
-	errLocalMessage  = errors.New("this message type must not be sent between members")
+	errLocalMessage  = errors.New("unexpected ReadIndex message from another member")
 	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
 	// placeholder.go). An older release could send such an entry.
-	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
+	errPlaceholder = errors.New("a received raft entry has no data, only a reference to the sender's memory")
 )
 
 // check returns an error if a message is not safe to pass to raft.
@@ -50,7 +50,8 @@ func checkAppend(m *raftpb.Message) error {
 	for _, e := range m.GetEntries() {
 		index++
 		if e.GetIndex() != index || e.GetTerm() < term || e.GetTerm() > m.GetTerm() {
-			return fmt.Errorf("an entry is out of sequence: got index %d and term %d, want index %d and term %d to %d",
+			return fmt.Errorf("an entry is out of sequence: got index %d and term %d, "+
+				"want index %d and a term between %d and %d",
 				e.GetIndex(), e.GetTerm(), index, term, m.GetTerm())
 		}
 		if isPlaceholder(e) {

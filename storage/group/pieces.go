@@ -36,8 +36,8 @@ var (
 	ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
 	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes, the limit that applies while some members run
 	// an older release. The request had no effect.
-	ErrTooLargeYet = errors.New("group: the request changes more than 48 MiB of data, which is the limit until all " +
-		"members are upgraded")
+	ErrTooLargeYet = errors.New("group: the request is too large: until all members are upgraded, " +
+		"a request can change at most 48 MiB of data")
 )
 
 // Limits returns the limits that apply to one request at the given format level.

@@ -97,7 +97,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	}
 	st.cfg.Logger.Debug("deleting old key versions from the history", "from", c.slot.begin(), "up_to_revision", rev)
 	defer func() {
-		st.cfg.Logger.Debug("the deletion of old key versions ended", "from", c.slot.begin(), "error", err)
+		st.cfg.Logger.Debug("finished an attempt to delete old key versions", "from", c.slot.begin(), "error", err)
 	}()
 	for _, r := range all {
 		if err := st.deleteReplaced(ctx, r, rev); err != nil {

@@ -102,8 +102,8 @@ func (st *Store) Trim(ctx context.Context) error {
 		if err == nil && c != nil {
 			var ok bool
 			if ok, err = st.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && st.Err() == nil {
-				st.cfg.Logger.Warn("cannot delete only part of a ten-minute period of the history; "+
-					"deleting the whole period instead", "from", c.slot.begin(), "error", err)
+				st.cfg.Logger.Warn("cannot delete the oldest versions in a ten-minute period of the history; "+
+					"deleting all versions in that period instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok
@@ -266,7 +266,7 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	}
 	st.cfg.Logger.Debug("deleting old key versions from the history", "from", s.begin())
 	err = st.db.Excise(ctx, lower, upper)
-	st.cfg.Logger.Debug("the deletion of old key versions ended", "from", s.begin(), "error", err)
+	st.cfg.Logger.Debug("finished an attempt to delete old key versions", "from", s.begin(), "error", err)
 	return err
 }
 

@@ -494,7 +494,8 @@ func TestDamage(t *testing.T) {
 			},
 		},
 		{
-			name: "entry lost", inLogs: true, want: []string{"core: group: the log is damaged: entry 5 follows 3"},
+			name: "entry lost", inLogs: true,
+			want: []string{"core: group: the log is damaged: entry 5 follows entry 3"},
 			plant: func(t *testing.T, db *engine.DB) {
 				t.Helper()
 				require.NoError(t, db.Delete(entryKey(core, 4), engine.NoSync))

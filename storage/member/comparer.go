@@ -164,7 +164,7 @@ func (cp *comparer) compareAt(
 		case a := <-answers:
 			left--
 			if a.err != nil || a.CompactRevision != own.CompactRevision {
-				cp.cfg.Logger.Info("cannot compare a member's checksum", "member", FormatID(a.id),
+				cp.cfg.Logger.Info("cannot compare checksums with another member", "member", FormatID(a.id),
 					"error", cmp.Or(a.err, errOtherCompaction))
 				again.note(a)
 				continue

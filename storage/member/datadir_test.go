@@ -87,7 +87,7 @@ func TestDataDir(t *testing.T) {
 	require.Empty(t, d.CreatedBy())
 
 	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
-	require.EqualError(t, err, "cannot initialize data directory /var/lib/pebbledash: the name, cluster ID or member ID is missing")
+	require.EqualError(t, err, "cannot initialize data directory /var/lib/pebbledash: the member's name, ID or cluster ID is missing")
 	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
 	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: `+
 		`cannot write the VERSION file: a member name is not valid UTF-8, or the list of members is too long`)
@@ -222,7 +222,7 @@ func TestDataDirRefuses(t *testing.T) {
 		{"the log files are gone, and log/ is a mount point", "is missing the subdirectory raft/", map[string]string{"VERSION": version(`"format": 1`, `"format": 6`, "46bebc5b", "1e9db2f8"), "state/x": "", "log/lost+found/x": ""}},
 		{"the state is gone", "is missing the subdirectory state/", map[string]string{"VERSION": testVersion, "log/x": ""}},
 		{
-			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (format 99, this binary knows 6; the directory was created by version "9.9.9"); upgrade the binary`,
+			"newer", `refusing to open data directory /var/lib/pebbledash: the data was written by a newer Pebbledash (got format level 99, want at most 6; the directory was created by version "9.9.9"); upgrade the binary`,
 			map[string]string{"VERSION": `{"format": 99, "created_by": "9.9.9", "cluster_id": 17, "shape": "round"}`},
 		},
 		{"empty VERSION", "/var/lib/pebbledash/VERSION is damaged, refusing to open the data directory: unexpected end of JSON input", map[string]string{"VERSION": ""}},
@@ -231,9 +231,9 @@ func TestDataDirRefuses(t *testing.T) {
 		{"not an object", "cannot unmarshal", map[string]string{"VERSION": "[]"}},
 		{"cut off", "unexpected end of JSON input", map[string]string{"VERSION": testVersion[:90]}},
 		{"more after it", "invalid character", map[string]string{"VERSION": testVersion + testVersion}},
-		{"too long", "the file has more than 65536 bytes", map[string]string{"VERSION": testVersion + strings.Repeat(" ", 1<<16)}},
-		{"no format", "invalid format 0", map[string]string{"VERSION": "{}"}},
-		{"format below", "invalid format -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
+		{"too long", "the file exceeds the size limit of 65536 bytes", map[string]string{"VERSION": testVersion + strings.Repeat(" ", 1<<16)}},
+		{"no format", "invalid format level 0", map[string]string{"VERSION": "{}"}},
+		{"format below", "format level -1", map[string]string{"VERSION": version(`"format": 1`, `"format": -1`)}},
 		{"unknown field", `unknown field "shape"`, map[string]string{"VERSION": version("{", `{"shape": "round",`)}},
 		{"another member", `stored "46bebc5b", computed "bf45474a"`, map[string]string{"VERSION": version("4694d", "4694e")}},
 		{"no checksum", `the file's checksum is wrong: stored ""`, map[string]string{"VERSION": version("46bebc5b", "")}},
@@ -294,18 +294,18 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		want   string
 		change func(*versionJSON)
 	}{
-		{"the name, cluster ID or member ID is missing", func(j *versionJSON) { j.Name = "" }},
-		{"the name, cluster ID or member ID is missing", func(j *versionJSON) { j.ClusterID = "0" }},
+		{"the member's name, ID or cluster ID is missing", func(j *versionJSON) { j.Name = "" }},
+		{"the member's name, ID or cluster ID is missing", func(j *versionJSON) { j.ClusterID = "0" }},
 		{"invalid syntax", func(j *versionJSON) { j.ClusterID = "" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "xyz" }},
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`cannot parse the key-to-group assignment "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
 		{"a member that joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
-		{"the list of initial members does not match this member's name, ID or cluster ID", func(j *versionJSON) { j.Voters = nil }},
-		{"the list of initial members does not match this member's name, ID or cluster ID", func(j *versionJSON) { j.ClusterID = "1" }},
-		{"the list of initial members does not match this member's name, ID or cluster ID", func(j *versionJSON) { j.Voters[0].ID = "1" }},
-		{"the list of initial members does not match this member's name, ID or cluster ID", func(j *versionJSON) { j.Voters[0].Name = "other" }},
+		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters = nil }},
+		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.ClusterID = "1" }},
+		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].ID = "1" }},
+		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].Name = "other" }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters[0].ID = "0" }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) { j.Voters = append(j.Voters, j.Voters[0]) }},
 		{"the list of initial members is invalid: IDs must be unique and non-zero, and names must be unique, non-empty and sorted", func(j *versionJSON) {

@@ -48,8 +48,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	}
 	abandoned, newestEpoch := found.FirstAbandoned, found.NewestEpoch
 	if found.Unverified {
-		be.cfg.Logger.Warn("this member might have only part of the last multi-group transaction; " +
-			"cannot check, because the transaction's revision has been compacted")
+		be.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
+			"the transaction's revision has been compacted")
 	}
 	// Core's next raft term becomes the next sequencer epoch, so it must exceed every earlier epoch. Core's term is too
 	// low if this member missed an election in core, but received entries from the new sequencer in another group. In
@@ -68,7 +68,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		lastToKeep, _ := r.log.LastIndex()
 		if abandoned[i] > 0 {
 			lastToKeep = abandoned[i] - 1
-			be.cfg.Logger.Warn("discarding writes that were never acknowledged, because a later leader has continued without them",
+			be.cfg.Logger.Warn("discarding unacknowledged writes that a later leader did not keep",
 				"group", r.name, "first_index", abandoned[i])
 		}
 		if err := r.log.MakeSole(be.id.MemberID, others[i], lastToKeep, newestEpoch); err != nil {
@@ -76,8 +76,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		}
 	}
 	be.cfg.Logger.Warn("this member is now the only member of its cluster; remove --force-new-cluster before the next " +
-		"start; to bring the other members back, delete their data directories, add them to the cluster again, and " +
-		"only then start them")
+		"start; before you start any former member, delete its data directory and add it to the cluster again")
 	return nil
 }
 
@@ -155,8 +154,8 @@ func (m *Member) warnIfGroupLagged() error {
 	return nil
 }
 
-var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent, " +
-	"because some lack changes that others have applied; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent " +
+	"with each other; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
 var errNotSole = errors.New("cannot use --force-new-cluster: this member is not a full member of its cluster " +
 	"(it was removed, or was still joining or leaving); " +

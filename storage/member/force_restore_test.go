@@ -141,7 +141,7 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 			require.Equal(t, "v", n.get(kept))
 			require.Equal(t, "v", n.get("/registry/pods/later"))
 			require.Empty(t, n.get(c.key))
-			require.Equal(t, 1, n.log.count("discarding writes that were never acknowledged, because a later leader has continued without them"))
+			require.Equal(t, 1, n.log.count("discarding unacknowledged writes that a later leader did not keep"))
 			require.Greater(t, n.put(c.key, "v"), reused)
 		})
 	}
@@ -179,8 +179,8 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 		}})
 		n.c.open(n)
 		defer n.close()
-		require.Equal(t, 1, n.log.count("this member might have only part of the last multi-group transaction; "+
-			"cannot check, because the transaction's revision has been compacted"))
+		require.Equal(t, 1, n.log.count("cannot verify that this member has all parts of the last multi-group "+
+			"transaction: the transaction's revision has been compacted"))
 	})
 }
 

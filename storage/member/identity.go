@@ -34,7 +34,7 @@ type Identity struct {
 // check returns an error if the identity is incomplete or inconsistent.
 func (id Identity) check() error {
 	if id.Name == "" || id.ClusterID == 0 || id.MemberID == 0 {
-		return errors.New("the name, cluster ID or member ID is missing")
+		return errors.New("the member's name, ID or cluster ID is missing")
 	}
 	if id.Routes == "" {
 		return errors.New("the table that assigns keys to raft groups is missing")
@@ -44,7 +44,7 @@ func (id Identity) check() error {
 	}
 	if id.Joined {
 		if len(id.Voters) > 0 {
-			return errors.New("a member that joined an existing cluster must not have a list of initial members")
+			return errors.New("unexpected list of initial members: this member joined an existing cluster")
 		}
 		return nil
 	}
@@ -63,7 +63,7 @@ func (id Identity) check() error {
 		found = found || v.ID == id.MemberID && v.Name == id.Name
 	}
 	if !found || ClusterID(ids) != id.ClusterID {
-		return errors.New("the list of initial members does not match this member's name, ID or cluster ID")
+		return errors.New("the list of initial members lacks this member, or belongs to another cluster")
 	}
 	return nil
 }

@@ -90,7 +90,7 @@ func TestInitialClusterErrors(t *testing.T) {
 		{"m1", `error setting up initial cluster: "m1" is not of the form name=peerURL`},
 		{"=http://a:1", `error setting up initial cluster: "=http://a:1" is not of the form name=peerURL`},
 		{"m1=", `error setting up initial cluster: member "m1": URL scheme must be http, https, unix, or unixs: ""`},
-		{"m1=a:2380", `error setting up initial cluster: member "m1": URL scheme must be http, https, unix, or unixs: "a:2380" has none; write http://a:2380 or https://a:2380`},
+		{"m1=a:2380", `error setting up initial cluster: member "m1": URL scheme must be http, https, unix, or unixs: "a:2380" has no scheme; use http://a:2380 or https://a:2380`},
 		{"m1=http://a", `error setting up initial cluster: member "m1": URL address does not have the form "host:port": http://a`},
 		{"m1=http://a:1/x", `error setting up initial cluster: member "m1": URL must not contain a path: http://a:1/x`},
 		{"m1=http://a:x1", `error setting up initial cluster: member "m1": parse "http://a:x1": invalid port ":x1" after host`},
@@ -133,16 +133,16 @@ func TestCheckAdvertised(t *testing.T) {
 		{"resolved", "m1=https://m1.example:2380", []string{"https://192.0.2.1:2380"}, ""},
 		{"resolved to IPv6", "m1=http://6.example:1", []string{"http://[2001:db8::1]:1"}, ""},
 		{"another name", "m2=http://a:1", []string{"http://a:1"}, `couldn't find local name "m1" in the initial cluster configuration`},
-		{"not a URL", "m1=http://a:1", []string{"a:1"}, `--initial-advertise-peer-urls: URL scheme must be http, https, unix, or unixs: "a:1" has none; write http://a:1 or https://a:1`},
+		{"not a URL", "m1=http://a:1", []string{"a:1"}, `--initial-advertise-peer-urls: URL scheme must be http, https, unix, or unixs: "a:1" has no scheme; use http://a:1 or https://a:1`},
 		{
 			"more in the cluster", "m1=http://a:1,m1=http://b:1",
 			[]string{"http://a:1"},
-			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the flags list different numbers of URLs for this member: 2 and 1)`,
+			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (URL count for this member: 2 in --initial-cluster, 1 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"more advertised", "m1=http://a:1",
 			[]string{"http://a:1", "http://b:1"},
-			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the flags list different numbers of URLs for this member: 1 and 2)`,
+			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (URL count for this member: 1 in --initial-cluster, 2 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"another scheme", "m1=https://m1.example:2380",

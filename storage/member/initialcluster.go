@@ -153,7 +153,8 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 // sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
 func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("the flags list different numbers of URLs for this member: %d and %d", len(a), len(b))
+		return fmt.Errorf("URL count for this member: %d in --initial-cluster, %d in --initial-advertise-peer-urls",
+			len(a), len(b))
 	}
 	plain := func(u *url.URL) (string, error) { return normalizeHost(u.Host), nil }
 	if checkSameURLs(a, b, plain) == nil {
@@ -211,7 +212,8 @@ func normalizeHost(hostPort string) string {
 // ParseURL is url.Parse with a clear error for an address that lacks its scheme.
 func ParseURL(s string) (*url.URL, error) {
 	if _, _, err := net.SplitHostPort(s); err == nil && !strings.Contains(s, "/") && !strings.HasPrefix(s, "unix") {
-		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %[1]q has none; write http://%[1]s or https://%[1]s", s)
+		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: "+
+			"%[1]q has no scheme; use http://%[1]s or https://%[1]s", s)
 	}
 	return url.Parse(s)
 }

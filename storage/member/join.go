@@ -167,7 +167,8 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 	}
 	urls, err := ms.backend.dir.peers()
 	if err != nil {
-		ms.cfg.Logger.Warn("cannot read the other members' addresses; set --initial-cluster", "error", err)
+		ms.cfg.Logger.Warn("cannot read the other members' peer URLs from the data directory; set --initial-cluster",
+			"error", err)
 	}
 	if initial, err := ParseInitialCluster(ms.cfg.InitialCluster, ms.cfg.ClusterToken); err == nil {
 		if self, err := initial.Member(cmp.Or(ms.cfg.InitialName, ms.cfg.Name)); err == nil {

@@ -175,8 +175,8 @@ func (p *leaderPlacer) checkSequencer() {
 	}
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.cfg.Logger.Warn("this member leads the core group but cannot become the sequencer; "+
-			"transferring leadership", "to", FormatID(to))
+		p.cfg.Logger.Warn("transferring leadership of the core group: "+
+			"this member did not become ready to act as the sequencer in time", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}
 }

@@ -105,7 +105,7 @@ func (rt *raftTransport) receiveLong(index int, next func() ([]byte, error)) err
 		return fmt.Errorf("member: cannot decode a raft message: %w", err)
 	}
 	if msg.GetTo() != rt.id.MemberID {
-		return fmt.Errorf("member: received a raft message for another member, %s", FormatID(msg.GetTo()))
+		return fmt.Errorf("member: received a raft message addressed to another member (%s)", FormatID(msg.GetTo()))
 	}
 	rt.backend.replicas[index].Step(msg)
 	return nil

@@ -21,8 +21,8 @@ import (
 // snapshotChunk is the approximate size of a snapshot's chunks.
 const snapshotChunk = 512 << 10
 
-var errCorruptSource = errors.New("member: a CORRUPT alarm names this member, so it does not copy its data to others; " +
-	"move the leadership to a healthy member (etcdctl move-leader), or, if no such member is up to date, restore a backup")
+var errCorruptSource = errors.New("member: this member has a CORRUPT alarm, so it refuses to send snapshots; " +
+	"make a healthy member the leader (etcdctl move-leader); if no healthy member is up to date, restore a backup")
 
 // SendSnapshot implements group.Transport. It sends the snapshot in the background, and does not retry. After a
 // failure, raft requests another snapshot.
@@ -187,7 +187,7 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return fmt.Errorf("member: cannot decode the header of a snapshot: %w", err)
 	}
 	if msg.GetTo() != rt.id.MemberID {
-		return fmt.Errorf("member: received a snapshot for another member, %s", FormatID(msg.GetTo()))
+		return fmt.Errorf("member: received a snapshot that is addressed to member %s", FormatID(msg.GetTo()))
 	}
 	switch msg.GetType() {
 	case raftpb.MsgSnap:

@@ -28,7 +28,7 @@ func TestRefusedTransfers(t *testing.T) {
 	}
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup+1, misaddressed), "unknown group")
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, garbage), "cannot decode the header")
-	require.ErrorContains(t, snapshot(mvcc.CoreGroup, misaddressed), "for another member, ab")
+	require.ErrorContains(t, snapshot(mvcc.CoreGroup, misaddressed), "addressed to member ab")
 
 	long := func(msg []byte) error {
 		return m.transport.receiveLong(0, func() (chunk []byte, err error) {
@@ -40,5 +40,5 @@ func TestRefusedTransfers(t *testing.T) {
 		})
 	}
 	require.ErrorContains(t, long(garbage), "cannot decode a raft message")
-	require.ErrorContains(t, long(misaddressed), "for another member, ab")
+	require.ErrorContains(t, long(misaddressed), "addressed to another member (ab)")
 }

@@ -10,7 +10,7 @@ import (
 
 // errStuck means that this member is behind a revision that it has already reported to clients, and is unlikely to
 // catch up soon.
-var errStuck = errors.New("member: this member is stuck behind a revision that clients have already seen")
+var errStuck = errors.New("member: this member cannot catch up to a revision that clients have already seen")
 
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
 // member.

@@ -6,7 +6,7 @@ import (
 )
 
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
-var errDatabaseFailed = errors.New("member: the database has failed")
+var errDatabaseFailed = errors.New("member: a fatal database error aborted the operation")
 
 // task runs a function on a separate goroutine, so that the caller survives a disk failure. A failed database may
 // terminate any goroutine that calls it, and a hanging disk may block a goroutine forever.

@@ -89,7 +89,7 @@ var errNewerFormat = errors.New("the data was written by a newer Pebbledash")
 // decodeVersion parses the VERSION file. It refuses formats above maxFormat.
 func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error) {
 	if len(content) > maxVersionBytes {
-		return nil, fmt.Errorf("the file has more than %d bytes", maxVersionBytes)
+		return nil, fmt.Errorf("the file exceeds the size limit of %d bytes", maxVersionBytes)
 	}
 	var head struct {
 		Format    group.Formats `json:"format"`
@@ -99,11 +99,11 @@ func decodeVersion(content []byte, maxFormat group.Formats) (*versionFile, error
 		return nil, err
 	}
 	if head.Format > maxFormat {
-		return nil, fmt.Errorf("%w (format %d, this binary knows %d; the directory was created by version %q)",
+		return nil, fmt.Errorf("%w (got format level %d, want at most %d; the directory was created by version %q)",
 			errNewerFormat, head.Format, maxFormat, head.CreatedBy)
 	}
 	if head.Format < 1 {
-		return nil, fmt.Errorf("invalid format %d", head.Format)
+		return nil, fmt.Errorf("the file has the invalid format level %d", head.Format)
 	}
 
 	var j versionJSON

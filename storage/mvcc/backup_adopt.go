@@ -67,8 +67,8 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("inconsistent revisions: starting revision %d, compacted revision %d, "+
-			"backup revision %d", ad.Revision, ad.Compacted, ad.At)
+		return fmt.Errorf("invalid revisions: got start=%d, compacted=%d, backup=%d; "+
+			"want compacted <= start and 1 <= backup <= start", ad.Revision, ad.Compacted, ad.At)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)

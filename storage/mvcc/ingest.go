@@ -185,7 +185,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 			return err
 		}
 		if in.applied.Index == 0 {
-			return errors.New("the applied index of the snapshot is 0")
+			return errors.New("the snapshot has an invalid applied index of 0")
 		}
 	case bytes.Equal(key, in.keys.confState):
 		in.conf = bytes.Clone(value)
@@ -195,7 +195,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 		}
 		in.scrubbed = int64(binary.BigEndian.Uint64(value))
 	case bytes.Equal(key, in.keys.closed), bytes.Equal(key, in.keys.restored):
-		return fmt.Errorf("row %x is local to the sending member, and must not be in a snapshot", key)
+		return fmt.Errorf("unexpected row %x: a snapshot must not contain the sender's local metadata", key)
 	}
 	return nil
 }

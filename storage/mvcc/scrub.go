@@ -182,7 +182,7 @@ func (r *scrubRound) prepare(limit int) (err error) {
 }
 
 // errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
-var errTooMuch = errors.New("mvcc: the compacted versions are too large to add to the history in one batch")
+var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
 // withinKeeperLimit keeps a scrub round within [Keeper.MaxRoundBytes]. It calls fn with the number of changes to
 // examine, which is at most limit. fn must return errTooMuch if it finds too many bytes of versions for the Keeper.

@@ -193,7 +193,7 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 		return 0, nil, err
 	}
 	if len(row) < 8 {
-		return 0, nil, fmt.Errorf("mvcc: the record of the last multi-group change is too short: %x", row)
+		return 0, nil, fmt.Errorf("mvcc: the metadata row for the last multi-group change is truncated: %x", row)
 	}
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }

@@ -65,8 +65,8 @@ type version struct {
 
 // ErrUnfinished means that the member stopped while it was applying a change in several steps. It finishes the change
 // after its next start.
-var ErrUnfinished = errors.New("mvcc: the member stopped while applying a change; " +
-	"start the member so that it finishes the change, then stop the member and try again")
+var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
+	"start the member to finish the change, then stop the member and try again")
 
 // Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
 // returns an error only if it cannot finish the check, for example because a read fails. The error is ErrUnfinished if

@@ -26,7 +26,7 @@ func (s *Store) Versions(
 }
 
 // ErrNoTombstones means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
-var ErrNoTombstones = errors.New("mvcc: a bulk delete has not written all its tombstones yet")
+var ErrNoTombstones = errors.New("mvcc: cannot read key versions until a bulk delete has written its tombstones")
 
 // VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or a copy
 // of it.

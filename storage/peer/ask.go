@@ -30,7 +30,7 @@ func Ask(ctx context.Context, urls []string, cfg DialConfig, method byte, payloa
 		errs = append(errs, fmt.Errorf("%s: %w", url, err))
 	}
 	if len(errs) == 0 {
-		return nil, fmt.Errorf("%w: there is no peer URL to send it to", ErrNotSent)
+		return nil, fmt.Errorf("%w: the list of peer URLs is empty", ErrNotSent)
 	}
 	return nil, errors.Join(errs...)
 }

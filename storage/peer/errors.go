@@ -22,7 +22,7 @@ var (
 	// ErrProtocol means that the other side has violated the protocol.
 	ErrProtocol = errors.New("peer: protocol violation")
 
-	errFull   = errors.New("peer: the queue is full")
+	errFull   = errors.New("peer: the send queue is full")
 	errClosed = errors.New("peer: the connection is closed")
 )
 

@@ -83,5 +83,5 @@ func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error 
 }
 
 func unexpected(r *record) error {
-	return fmt.Errorf("%w: received an unexpected record of kind %d", ErrProtocol, r.kind)
+	return fmt.Errorf("%w: the other member sent a message of unexpected kind %d", ErrProtocol, r.kind)
 }

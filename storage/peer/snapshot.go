@@ -271,7 +271,7 @@ func (s *snapshotReceiver) receiveAny() (kind byte, content []byte, err error) {
 	}
 	b := m.take()
 	if len(b) == 0 {
-		return 0, nil, fmt.Errorf("%w: an empty message in a snapshot", ErrProtocol)
+		return 0, nil, fmt.Errorf("%w: received an empty message in a snapshot stream", ErrProtocol)
 	}
 	return b[0], b[1:], nil
 }

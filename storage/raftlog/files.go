@@ -361,7 +361,7 @@ func (c *Change) check() error {
 	}
 	for _, e := range c.Entries {
 		if len(e.GetData()) > math.MaxUint32 || e.GetType() > math.MaxUint8 {
-			return fmt.Errorf("raftlog: entry %d of group %d does not fit the log format (%d bytes, type %d)",
+			return fmt.Errorf("raftlog: entry %d of group %d is too large (%d bytes) or has an invalid type (%d)",
 				e.GetIndex(), c.Group, len(e.GetData()), e.GetType())
 		}
 	}

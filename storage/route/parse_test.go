@@ -206,7 +206,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = `the text must start with "etcd-prefix=PREFIX core=1" and list at least one more raft group`
+	const begin = `the routing table must start with "etcd-prefix=<prefix> core=1", followed by other raft groups`
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},

@@ -64,7 +64,7 @@ func decode(text string) (*Table, error) {
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("the text must start with \"%sPREFIX %s\" and list at least one more raft group",
+		return nil, fmt.Errorf("the routing table must start with \"%s<prefix> %s\", followed by other raft groups",
 			prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {

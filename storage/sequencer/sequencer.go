@@ -156,7 +156,7 @@ func (s *Sequencer) completeLocked() {
 			return
 		}
 	}
-	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the record of the last change that spanned several raft groups: %w", err))
+	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the last multi-group change: %w", err))
 }
 
 func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffects) {

@@ -265,7 +265,7 @@ func (h *History) crash() error {
 	h.note("crash")
 	h.Tally.Crashes++
 	if err := h.Target.Crash(h.rng); err != nil {
-		return fmt.Errorf("sim: cannot crash and restart the store under test: %w", err)
+		return fmt.Errorf("sim: cannot simulate a crash and restart of the store under test: %w", err)
 	}
 	return Same(h.Target, h.Model)
 }

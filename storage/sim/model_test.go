@@ -124,7 +124,7 @@ func TestReplay(t *testing.T) {
 		{"a revision is one call's", []*sim.Call{
 			call(0, 1, 3, put("a", ""), at(2)), call(1, 2, 4, put("a", ""), at(2)),
 		}, "have the same revision"},
-		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "no revision matches this call's result"},
+		{"none is left out", []*sim.Call{call(0, 1, 2, put("a", ""), at(3))}, "matches this call's result"},
 	} {
 		err := (&sim.Replay{Model: sim.NewModel(), Calls: c.calls}).Run()
 		if c.want == "" {

@@ -293,7 +293,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		}
 		back()
 	}
-	return false, fmt.Errorf("sim: the store has events at revision %d that match no call, not even one with an unknown outcome:\n%s", revision, want)
+	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
 // place checks the calls that could have run at the model's current revision, and removes them from their workers'
@@ -387,7 +387,7 @@ func (r *Replay) rest() error {
 			low, high = c.Result.Revision, c.Result.Revision
 		}
 		if r.UpTo == 0 || low <= r.UpTo && high <= r.UpTo {
-			return fmt.Errorf("sim: after replaying up to revision %d, no revision matches this call's result:\n%s",
+			return fmt.Errorf("sim: none of the replayed revisions (up to %d) matches this call's result:\n%s",
 				r.Model.revision, c)
 		}
 	}

@@ -102,7 +102,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 func openPages(path string, size int64) (f *File, err error) {
 	err = guard(path, func() error {
 		if size < 4*bolt.PageSize {
-			return fmt.Errorf("the file has only %d bytes", size)
+			return fmt.Errorf("the file is too short for a snapshot: got only %d bytes", size)
 		}
 		db, err := bbolt.Open(path, 0, &bbolt.Options{ReadOnly: true, Timeout: time.Nanosecond})
 		if err != nil {

@@ -27,7 +27,7 @@ func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	metrics := auditlog.NewMetrics(env.Registry)
 	if len(env.Config.AuditWebhookAllowedCN) == 0 {
 		if err := m.RemoveAuditLog(); err != nil {
-			env.Logger.Warn("cannot delete the audit log of an earlier run", "error", err)
+			env.Logger.Warn("auditing is disabled, but the old audit log cannot be deleted", "error", err)
 		}
 		return refuse(http.StatusNotFound, "this member does not accept audit events; set --audit-webhook-allowed-cn")
 	}

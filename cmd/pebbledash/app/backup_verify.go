@@ -116,7 +116,8 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		// A file that was encrypted with an unknown key looks the same as a file with a damaged header.
 		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
 	}
-	return fmt.Errorf("%d of %d backups failed the check (see above): %s; %s", len(bad), len(ids), strings.Join(bad, ", "), advice)
+	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); to repair the repository: %s",
+		len(bad), len(ids), strings.Join(bad, ", "), advice)
 }
 
 func writeVerified(out io.Writer, v backup.Verified) {

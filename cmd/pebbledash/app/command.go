@@ -130,7 +130,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 				return usageError{fmt.Errorf("%q is an etcdctl command: run etcdctl %s", args[0], args[0])}
 			}
 			if len(args) > 0 {
-				return usageError{fmt.Errorf("%q is not a flag", args[0])}
+				return usageError{fmt.Errorf("%q is not a known command or flag", args[0])}
 			}
 			return nil
 		},

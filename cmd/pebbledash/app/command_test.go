@@ -129,7 +129,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "a restore without a backup", args: []string{"backup", "restore"}, code: exitUsage,
-			stderr: "error: specify what to restore: a backup ID, \"latest\", or --at\nsee pebbledash --help\n",
+			stderr: "error: specify what to restore: a backup ID, the word \"latest\" or --at\nsee pebbledash --help\n",
 		},
 		{
 			name: "a restore of two backups", args: []string{"backup", "restore", "a", "b"}, code: exitUsage,
@@ -153,7 +153,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "no flag at all", args: []string{"start"}, code: exitUsage,
-			stderr: "error: \"start\" is not a flag\nsee pebbledash --help\n",
+			stderr: "error: \"start\" is not a known command or flag\nsee pebbledash --help\n",
 		},
 		{
 			name: "flags of etcd that cannot be ignored", code: exitUsage,

@@ -227,7 +227,7 @@ func unreadableError(unreadable []string) error {
 	if len(unreadable) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d objects were left out of the output:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
+	return fmt.Errorf("cannot print %d of the objects:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
 // objectsAtMoment returns the objects as they were at the requested time or revision, sorted for kubectl apply. It also
@@ -293,7 +293,7 @@ func (hr *historyReader) noMatchError(targets []target) error {
 	for i := range targets {
 		names = append(names, targets[i].String())
 	}
-	return fmt.Errorf("there was no %s at revision %d", strings.Join(names, ", and no "), hr.head.From)
+	return fmt.Errorf("found no match for %s at revision %d", strings.Join(names, " or "), hr.head.From)
 }
 
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {

@@ -104,7 +104,8 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 	}
 	if len(args) == 0 {
 		if f.namespace == "" && !f.allNamespaces {
-			return nil, usageError{errors.New("name a resource or an object, such as deployments/web, or set --namespace or --all-namespaces")}
+			return nil, usageError{errors.New("specify a resource or an object (such as deployments/web), " +
+				"or set --namespace or --all-namespaces")}
 		}
 		t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
 		t.namespace, t.kubeNamespace, t.explicit = f.namespace, f.namespace, false

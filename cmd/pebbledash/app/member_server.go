@@ -427,9 +427,9 @@ func (s *memberServer) checkInitialCorruption() error {
 func corruptionError(c member.Comparison, selfID uint64) error {
 	switch {
 	case c.IsTie():
-		return fmt.Errorf("the members have different data at revision %d, and no majority has the same data; "+
-			"do not delete this member's data, which might be the correct copy; back up every data directory, "+
-			"then start all members together so that they can compare their data", c.Revision)
+		return fmt.Errorf("the members have different data at revision %d, and no majority agrees; "+
+			"do not delete this member's copy, which might be the correct one; back up every data directory, "+
+			"then start all members together to repeat the comparison", c.Revision)
 	case slices.Contains(c.Different, selfID):
 		return fmt.Errorf("the data of member %s at revision %d differs from that of the others: remove the member, "+
 			"and add it again with an empty data directory", member.FormatID(selfID), c.Revision)

@@ -200,7 +200,7 @@ func TestGapsAndLines(t *testing.T) {
 	green := object("shop", "green")
 	// The follower stores the last changes before it exits. On a very slow machine it may time out instead.
 	stored := green
-	if strings.Contains(f.End(t, syscall.SIGTERM), "timed out storing the last changes during shutdown") {
+	if strings.Contains(f.End(t, syscall.SIGTERM), "could not store the last changes before shutdown: timed out") {
 		stored = r.WaitFor(t, red)[0].To.Revision
 	}
 	lost := object("shop", "blue")

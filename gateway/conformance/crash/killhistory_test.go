@@ -43,7 +43,8 @@ var phases = []phase{
 	{name: "compaction", beginLog: "deleting compacted versions", endLog: "deleted compacted versions", members: 1, keepsAll: true},
 	{name: "restore", beginLog: "receiving a snapshot", endLog: "applied a snapshot", members: 3, shortLogs: true, restartFlags: []string{}},
 	{
-		name: "retention", beginLog: "deleting old key versions from the history", endLog: "the deletion of old key versions ended", members: 1,
+		name: "retention", beginLog: "deleting old key versions from the history", members: 1,
+		endLog:       "finished an attempt to delete old key versions",
 		restartFlags: []string{"--history-max-bytes=1048576"},
 	},
 }

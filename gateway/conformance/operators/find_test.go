@@ -124,12 +124,12 @@ func TestConsoleScopes(t *testing.T) {
 	}
 	for page, want := range map[string]string{
 		"changed?of=deploymnets/web":      "no such resource",
-		"changed?of=shpo":                 "no namespace or resource is named",
+		"changed?of=shpo":                 "no such namespace or resource",
 		"changed?of=deployments/shpo/web": "no such namespace",
 		"changed?of=deployments/wbe":      "did not exist at the selected time",
 		"changed?of=/registry/pdos/":      "did not exist at the selected time",
 		"live?of=deploymnets/web":         "no such resource",
-		"live?of=shpo":                    "no namespace or resource is named",
+		"live?of=shpo":                    "no such namespace or resource",
 	} {
 		code, body := ask(t, http.DefaultClient, base+page, nil)
 		require.Equal(t, http.StatusNotFound, code, page)

@@ -59,7 +59,8 @@ func Resolve(ctx context.Context) (*Binary, error) {
 		return ResolvePeer(ctx, "etcd")
 	case "", Pebbledash:
 	default:
-		return nil, fmt.Errorf("server: %s is %q, but must be %q or %q", TargetVariable, target, Pebbledash, Etcd)
+		return nil, fmt.Errorf("server: invalid environment variable %s: got %q, want %q or %q",
+			TargetVariable, target, Pebbledash, Etcd)
 	}
 	if path := os.Getenv(BinaryVariable); path != "" {
 		// Require an absolute path, because "go test" runs each package's tests in that package's directory.

@@ -105,7 +105,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		killSource  bool
 		want, again string
 	}{
-		"put":                       {change: put, want: "new cluster (revisions lost: 1)", again: "not copied (revisions lost: 1)"},
+		"put":                       {change: put, want: "new cluster (revisions lost: 1)", again: "missing 1 revision(s)"},
 		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked", again: "the source cannot be checked"},
 		"new role": {
 			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },

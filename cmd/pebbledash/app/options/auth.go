@@ -42,7 +42,7 @@ func (o *AuthOptions) Validate() []error {
 		errs = append(errs, fmt.Errorf("--auth-token: %w", err))
 	}
 	if o.TokenTTL > maxTokenTTL {
-		errs = append(errs, fmt.Errorf("--auth-token-ttl must not be greater than %d", maxTokenTTL))
+		errs = append(errs, fmt.Errorf("--auth-token-ttl must be at most %d seconds", maxTokenTTL))
 	}
 	return errs
 }

@@ -85,7 +85,7 @@ func (o *CheckOptions) features() (map[string]bool, error) {
 			return nil, fmt.Errorf("--feature-gates: %q is not of the form name=true or name=false", part)
 		}
 		if _, known := gates[name]; !known {
-			return nil, fmt.Errorf("--feature-gates: there is no feature %q; the features are %s",
+			return nil, fmt.Errorf("--feature-gates: unknown feature gate %q; the known gates are %s",
 				name, strings.Join(slices.Sorted(maps.Keys(gates)), ", "))
 		}
 		on[name] = set

@@ -109,7 +109,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 	err = perResource(o.MaxBytes, func(path, value string) error {
 		n, err := strconv.ParseInt(value, 10, 64)
 		if err != nil || n != 0 && n < minHistoryBytes {
-			return fmt.Errorf("the limit must be 0, or at least %d bytes", minHistoryBytes)
+			return fmt.Errorf("the history's size limit must be 0 or at least %d bytes", minHistoryBytes)
 		}
 		if path == "" {
 			c.MaxBytes = n

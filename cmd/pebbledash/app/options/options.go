@@ -191,7 +191,8 @@ func (c CompletedOptions) validateListeners() []error {
 		for j, other := range listened[:i] {
 			// A client address may be listed twice: once with TLS and once without.
 			if SameAddress(u, other) && (i >= len(shared) || j >= len(shared) || Secure(u) == Secure(other)) {
-				errs = append(errs, fmt.Errorf("cannot listen on both %s and %s: two URLs may share an address only if both are client URLs and exactly one uses TLS",
+				errs = append(errs, fmt.Errorf("cannot listen on both %s and %s: "+
+					"they have the same address; only a TLS client URL and a non-TLS client URL can share an address",
 					other.String(), u.String()))
 				break
 			}

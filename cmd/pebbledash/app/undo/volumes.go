@@ -76,7 +76,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	// it. Reserving the volume would break that binding. This check must follow the read of the volume.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
-		return fmt.Errorf("cannot check whether another client has restored the claim: %w", err)
+		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
 	}
 	if restored != nil {
 		return errChanged
@@ -149,9 +149,9 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case liveVolume != nil || named:
 		// If the user selected the volume by name, assume that its backing disk still exists.
 	case !isRetained(last):
-		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s, so %w", policy, errDiskErased)
+		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s: %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
-		return nil, fmt.Errorf("the volume was deleted, and %w", errDiskUnknown)
+		return nil, fmt.Errorf("the volume was deleted: %w", errDiskUnknown)
 	}
 	return last, nil
 }
