@@ -1,5 +1,5 @@
-// Package v1alpha1 has the objects of the operators' API: the members of the cluster, the
-// raft groups, and the Kubernetes resources that are stored.
+// Package v1alpha1 has the objects of the operators' API: the cluster's members and raft groups, the stored
+// Kubernetes resources, and the versions of their objects.
 //
 // +k8s:deepcopy-gen=package
 // +k8s:openapi-gen=true

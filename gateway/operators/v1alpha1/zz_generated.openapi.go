@@ -90,7 +90,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Author describes a kube-apiserver user who may have written a version, and the user's matching request. If several of the user's requests match the version, the fields in which these requests differ are omitted.",
+				Description: "Author describes a kube-apiserver user who may have written a version. It also describes the user's request that matches the version. If several such requests exist, only the fields on which they agree are set.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"user": {
@@ -150,7 +150,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 					},
 					"exact": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Exact is true if kube-apiserver's response to the request names this version, or this deleted object. Otherwise the request was matched to the version only by its object, verb, field manager and time.",
+							Description: "Exact is true if kube-apiserver's response to the request identifies the written version or the deleted object. If Exact is false, the request matches the version only by object, verb, field manager and time.",
 							Type:        []string{"boolean"},
 							Format:      "",
 						},
@@ -372,7 +372,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "NotKept names the resources whose history is turned off, so their compacted versions may be missing. Events and leases are never listed. \"*\" stands for all resources that have no history limits of their own.",
+							Description: "NotKept names the resources for which the history is turned off. Their compacted versions may be missing. The name \"*\" stands for all resources that have no history limits of their own. Events and leases are never listed.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -471,7 +471,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "By lists the field managers that made the version.",
+							Description: "By is the list of field managers that wrote this version.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -511,7 +511,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersion(ref common.Refer
 					},
 					"object": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Object is the object as it was. It is missing for a deletion.",
+							Description: "Object is the content of the object at this revision. It is missing for a deletion.",
 							Ref:         ref(runtime.RawExtension{}.OpenAPIModelName()),
 						},
 					},
@@ -616,7 +616,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_RaftGroup(ref common.Reference
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status describes the group as the member that answers sees it.",
+							Description: "Status describes the group as the answering member sees it.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(RaftGroupStatus{}.OpenAPIModelName()),
 						},
@@ -783,7 +783,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Share is the part of a resource that belongs to one namespace or field manager.",
+				Description: "Share holds a resource's usage statistics for one namespace or one field manager.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"name": {
@@ -829,7 +829,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResource(ref common.Refe
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "StoredResource is a Kubernetes resource as the store sees it: how much room its objects take, and who writes them.",
+				Description: "StoredResource describes how a Kubernetes resource uses the store: the size of its objects, and the field managers that write them.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"kind": {
@@ -854,7 +854,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResource(ref common.Refe
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status has the counts. The member computes them on request by reading the store, and reuses them for some time. See countedAt.",
+							Description: "Status holds the resource's usage statistics. The member computes them on request by reading the store, and caches them for some time. countedAt shows when they were computed.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(StoredResourceStatus{}.OpenAPIModelName()),
 						},
@@ -921,7 +921,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "StoredResourceStatus has the counts of a resource.",
+				Description: "StoredResourceStatus holds a resource's usage statistics, such as the number and size of its objects.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"group": {
@@ -974,7 +974,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"historySince": {
 						SchemaProps: spec.SchemaProps{
-							Description: "HistorySince is the first revision whose changes are counted. It is the revision after the compacted revision.",
+							Description: "HistorySince is the first revision that Writes and NoOpWrites cover. It is the compacted revision plus one.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -982,7 +982,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"countedAt": {
 						SchemaProps: spec.SchemaProps{
-							Description: "CountedAt is when the store was counted.",
+							Description: "CountedAt is the time at which these statistics were computed.",
 							Ref:         ref(v1.Time{}.OpenAPIModelName()),
 						},
 					},
