@@ -357,6 +357,7 @@ func receiveMirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, mi
 	for {
 		appendMirrored(op, r.Revisions)
 		if evaluate.Size(op) > maxMirrorBytes {
+			// NB: gateway/migrate recognizes this error by the word "batch".
 			return nil, 0, status.Errorf(codes.ResourceExhausted,
 				"pebbledash: a batch of migrated changes exceeds the limit of %d bytes", maxMirrorBytes)
 		}
