@@ -149,8 +149,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns a conservative (low) estimate of a snapshot's size. The sender puts the result into the
-// snapshot's Data field, which raft ignores. The receiver compares the estimate with its free disk space.
+// encodedSnapshotSize returns a low estimate of a snapshot's size. The sender puts the result into the snapshot's Data
+// field, which raft ignores. The receiver compares the estimate with its free disk space.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {

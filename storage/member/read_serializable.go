@@ -50,7 +50,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 // closedRevision returns the closed revision: the revision up to which this member has applied every change.
 //
 // Earlier responses may have reported a higher revision, because some groups can be ahead of others. closedRevision
-// first waits for the closed revision to catch up with it. If that wait times out, the result is still lower.
+// first waits to catch up with that revision. If the wait times out, the result is below the reported revision.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err

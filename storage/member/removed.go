@@ -91,8 +91,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load to finish. If that load has read an outdated raft configuration, it leaves a removed
-	// member out of ms.refused. refusesAll must then return false, so that the caller loads the members again.
+	// Wait for any running ms.load to finish. If that load has read an outdated raft configuration, it may leave a
+	// removed member out of ms.refused. refusesAll must then return false, so that the caller loads the members again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

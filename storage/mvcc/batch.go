@@ -25,8 +25,8 @@ type Batch struct {
 	written int
 	out     Outcome
 	next    Applied
-	// These fields track the revision that the batch is adding changes to. They hold its main revision, and the lowest
-	// sub-revision that the next change may have.
+	// main is the main revision that the batch is adding changes to.
+	// sub is the lowest sub-revision that the next change may have.
 	main, sub int64
 	// time is a timestamp from the log entry, in Unix milliseconds. It waits here until the entry creates a revision,
 	// and is then stored as that revision's time. It is 0 if no timestamp is pending.
@@ -455,8 +455,7 @@ func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
-	// Delete the lease attachments, the rows that link keys to their leases. Keep those that an unfinished BulkDelete
-	// needs to find a lease's keys.
+	// Carry out the postponed deletions of lease attachments, the rows that link keys to their leases.
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {

@@ -17,7 +17,7 @@ type HashTail struct {
 	sum uint32
 	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash is set if the checksum is the complete hash, and does not cover only the changes in (From, To].
+	// isFullHash is set if HashTail.sum is the complete hash, rather than the checksum of the changes in (From, To].
 	//
 	// [NewHashTail] computes the complete hash if the store is empty at the new compaction's revision. etcd's hash then
 	// also covers the versions that were live at the previous compaction. The new compaction deletes these versions, so

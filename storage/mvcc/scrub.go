@@ -121,8 +121,7 @@ type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
-	// The round scrubs the revisions between these bounds. The lower bound is where the previous [scrubRound] or
-	// compaction ended. The upper bound is inclusive.
+	// The round scrubs the revisions in (from, to]. It starts where the previous round or compaction ended.
 	from, to int64
 	// By the end of this scrubRound, the [Keeper] has received every version that a compaction at revision keptUpTo
 	// would delete. The value is passed to [Keeper.EndRound].

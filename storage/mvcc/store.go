@@ -39,8 +39,8 @@ type Store struct {
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount counts the snapshots that have replaced the store's rows. Readers and Scrub load it before and after
-	// their work, to detect a concurrent snapshot.
+	// ingestCount counts the snapshots that have replaced the store's rows. Readers and Scrub check whether it has
+	// changed, to detect a concurrent snapshot.
 	//
 	// [Ingest.Commit] first updates Store.bulk, then increments ingestCount, and then replaces the rows. It holds
 	// scrubMu for the increment.
@@ -184,7 +184,7 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the last multi-group change that the core group has committed. It returns the change's ID, and its
+// Decision returns the last multi-group change that the core group has decided. It returns the change's ID, and its
 // encoded effects on the groups other than core (see [Batch.SetDecision]). The ID is 0 if there has been no such
 // change.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
