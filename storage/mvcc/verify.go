@@ -428,8 +428,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last is the version that was most recently passed to fn.
 	var last *Head
-	// This closure passes a synthetic tombstone to fn if a pending BulkDelete deleted the last version by revision
-	// upTo. The real tombstone is not written yet, so the synthetic one has no sub-revision.
+	// This closure passes a synthetic tombstone to fn if a pending BulkDelete has deleted that version, at or below
+	// revision upTo. The real tombstone is not written yet, so the synthetic one has no sub-revision.
 	deleted := func(upTo int64) error {
 		if last == nil {
 			return nil

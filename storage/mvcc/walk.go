@@ -99,8 +99,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		// Add the tombstones that the bulk delete has not written yet. The walk gives them consecutive sub-revisions,
 		// starting after the last written tombstone.
 		//
-		// NB: the sub-revisions that are written later can be higher. They also count the deleted keys that sort before
-		// the requested span, which the walk skips. The order of the changes is the same either way.
+		// NB: the real tombstones can get higher sub-revisions, because the walk does not count the deleted keys that
+		// sort before span. The order of the changes is the same either way.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -127,7 +127,7 @@ type item struct {
 	position Position
 	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
-	// from holds a file number: that of the oldest log file still needed. It is set only if kind is itemFrom.
+	// item.from is the number of the oldest log file that is still needed. It is set only if kind is itemFrom.
 	from      uint64
 	hardState []byte
 	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.
