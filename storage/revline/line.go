@@ -41,8 +41,8 @@ type Config struct {
 	// log indexes at which a revision is closed.
 	Tell func()
 	// MaxHeldBytes limits the total size of the events that wait to be published. The default is 64 MiB. An event waits
-	// until all groups have applied every change up to its revision. The events of the single largest revision are
-	// exempt from the limit.
+	// until all groups have applied every change up to its revision. The revision with the most bytes is exempt from
+	// the limit.
 	//
 	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored.
 	MaxHeldBytes int

@@ -129,8 +129,8 @@ func (m *merge) resetLargestUpTo(removedRev int64) {
 	}
 }
 
-// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The events of the
-// largest revision (m.largest) do not count against the limit.
+// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The revision with
+// the most bytes (m.largest) does not count against the limit.
 //
 // NB: even events that are ready to be published are dropped, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {

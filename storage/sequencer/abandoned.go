@@ -263,7 +263,7 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 	}
 	// Compare the candidate with the last multi-group change that core has applied. If a group logged the candidate
 	// before completing that change, it would apply the candidate first. A group applies revisions in increasing order.
-	// So a committed candidate must have lower revisions than the group's part of the change.
+	// So if such a candidate was committed, its revisions are below those of the group's part of the change.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}

@@ -48,7 +48,7 @@ func (c *call) fail(err error) {
 // they evaluate no other requests.
 type round struct {
 	epoch uint64
-	// groups is the set of raft groups that are on hold for this [round]. They evaluate no other requests.
+	// groups is the set of raft groups that are still on hold for this [round].
 	groups mvcc.GroupSet
 	// calls holds the unanswered multi-group requests.
 	calls []*call

@@ -53,8 +53,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision. Also skip a compacted change, unless it was its key's current
-		// version at anchorRev.
+		// Skip the changes after the requested revision, and the compacted changes that are not current at anchorRev.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}

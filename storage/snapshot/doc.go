@@ -9,7 +9,7 @@
 // The buckets are those of etcd 3.7 (server/storage/schema, server/storage/mvcc):
 //
 //	bucket            key                                  value
-//	key               main (8), '_', sub (8), optional 't' mvccpb.KeyValue; a tombstone ('t') has only the key
+//	key               main (8), '_', sub (8), maybe 't'    mvccpb.KeyValue; a tombstone ('t') has only the key
 //	lease             id (8)                               leasepb.Lease: id, TTL, remaining TTL
 //	meta              consistent_index, term               8 bytes: how far raft's log was applied
 //	                  confState                            raft's configuration, as JSON

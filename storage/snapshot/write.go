@@ -66,7 +66,7 @@ type Writer struct {
 	leases []Lease
 	// leaseIDs is the set of the IDs in Writer.leases.
 	leaseIDs map[int64]bool
-	// These fields count the rows and the bytes of the bucket "key".
+	// Writer.rows and Writer.bytes are the row count and the size of the bucket "key".
 	rows, bytes int64
 	key         []byte
 }
