@@ -105,7 +105,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The stream has no watchers, or a watcher's start revision is still in the future. Drop this progress request,
+		// The stream has no watchers, or a watcher starts above the revision to report. Drop this progress request,
 		// as RequestProgress does. Then try the next pending request, if any.
 		return s.maybeProgress(d)
 	}

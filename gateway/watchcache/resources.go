@@ -37,7 +37,7 @@ const (
 	// Config.MaxBytes/objectsShare bytes. Once loaded, they may grow to twice that size.
 	//
 	// A resource above this limit is read through the store's block cache, which needs less memory. Caching its objects
-	// would save only a third of a list's CPU time. In return, the memory use of a small store would more than double.
+	// would save only a third of a list's CPU time, and would more than double the memory use of a small store.
 	objectsShare = 8
 	// unusedAfter is the number of cache hits after which a resource counts as unused, if none of the hits was on that
 	// resource. A load of objects may evict only the objects of unused resources.

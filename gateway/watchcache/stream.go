@@ -130,7 +130,7 @@ type Stream struct {
 	work   []*Watcher
 	workAt int
 	// nextWork holds the watchers for the next cycle of [Stream.Next].
-	// Invariant: a watcher with Watcher.idle unset is in exactly one of s.work, s.nextWork and s.inbox, and only once.
+	// Invariant: a watcher that is not idle (Watcher.idle) appears exactly once, in s.work[s.workAt:] or s.nextWork.
 	nextWork []*Watcher
 
 	// maxShown is the highest revision that the stream has reported to its client in any response.
