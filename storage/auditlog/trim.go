@@ -33,8 +33,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are older than [Config.Horizon], the start of the history. If the log still exceeds
-// Config.MaxBytes, trim deletes the oldest requests until it fits.
+// trim deletes the requests that are older than their key's retained history (see [Config.Horizon]). If the log still
+// exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()

@@ -114,7 +114,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // sequence of revisions.
 type lineEnd struct {
 	Point
-	// plan describes how to restore as much of the [Line] as its backups and changes allow.
+	// plan is the [Plan] for the newest restorable revision of the [Line].
 	plan *Plan
 	// hole is the range of missing revisions that keeps lineEnd.plan from reaching the newest revision. It is nil if
 	// the plan reaches that revision.
@@ -133,7 +133,7 @@ func (l *Line) end() lineEnd {
 
 // isBehind reports whether e has older data than other. It returns false if they belong to different clusters.
 //
-// REQUIRES: the backup in e's [Line] was taken after the backup in the other Line.
+// REQUIRES: the newest backup of e's [Line] was added after the newest backup of the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove that data is older, because restoring a cluster lowers its revision. So
 	// require an earlier time too.
