@@ -19,7 +19,7 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how many bytes are read to compute the checksums of one message. Once the limit is
+	// maxAnnouncedBytes limits how many bytes are read to compute the file checksums in one message. Once the limit is
 	// reached, no more files are added to the message.
 	maxAnnouncedBytes = 64 << 20
 )

@@ -81,8 +81,8 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is the interval of a second check, besides that of CorruptCheckTime. In this check, the
-	// leader compares the members' data only if there has been a compaction since the last comparison.
+	// CompactHashCheckTime is the interval at which the leader looks for a new compaction. If there has been one since
+	// the last comparison, the leader compares the members' data. 0 disables the check.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server

@@ -17,7 +17,7 @@ const maxComparisons = 3
 type corruptionMonitor struct{ *serviceBase }
 
 // run periodically compares the members' data until ctx ends. checkedRev is the store's compacted revision at startup.
-// Only a later compaction triggers a comparison.
+// The check of Config.CompactHashCheckTime compares only after a later compaction.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -66,8 +66,8 @@ type Monitor struct {
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples holds the samples of the last 15 minutes, oldest first. It begins with an all-zero sample, which stands
-	// for the counters at startup.
+	// samples holds the samples of the last 15 minutes, oldest first. At startup it holds one all-zero sample,
+	// because counters start at 0.
 	samples []*sample
 	// latest is the newest sample. It may be missing from Monitor.samples, which keeps at most one sample per
 	// sampleInterval.

@@ -145,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands wrapped, a wrapper around c, to the HTTP server. It always returns an error, which makes gRPC
-// abandon its handshake.
+// passToHTTP hands the connection c to the HTTP server, which uses it through the second argument. It always returns an
+// error, which makes gRPC abandon its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()

@@ -218,10 +218,9 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the cluster's compacted revision if the given revision is already compacted. Otherwise it returns
-// 0.
+// compacted returns the cluster's compacted revision if that is greater than the given revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// First try a cheap read, which shows whether the given revision is compacted. Only then open a watch, because only
+	// First try a cheap read, which shows whether the given revision is compacted. If it is, open a watch, because only
 	// a watch reports the cluster's compacted revision.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})

@@ -55,8 +55,9 @@
 // Some faults start an operation and then interrupt it. Their names have the prefix "in a". The operation is called a
 // stage: a restore, start, stop, membership change, compaction, snapshot or backup.
 //
-// An interruption is a "hit" if it arrives while the stage is still running. A session without a hit fails. The test
-// detects hits from log lines and from the time at which the stage ends. The last table of the report counts the hits.
+// An interruption is a "hit" if it arrives while the stage is still running. A session fails if one of its stages is
+// never hit. The test detects hits from log lines and from the time at which the stage ends. The last table of the
+// report counts the hits.
 //
 // The final watch cannot read compacted revisions. For those, the checker uses the events that watches received
 // before the compaction. All watches must agree on these events.
