@@ -171,8 +171,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 
 // yieldEvery is the number of keys that a range read visits before it yields the processor.
 //
-// Yielding keeps concurrent writes fast. Without it, a read runs for several milliseconds until Go preempts it. A write
-// needs just 10 µs of work, but could wait that long each time it passes to another goroutine.
+// Yielding keeps concurrent writes fast. Go preempts a read only after several milliseconds. A write needs just 10 µs
+// of work, but could wait those milliseconds each time it passes to another goroutine.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

@@ -220,8 +220,8 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// Return false while log writes are pending, because the search below sees only entries on disk. Member id will ask
-	// for the vote again.
+	// Return false while log writes are pending, because the search below sees only entries on disk. The last voter
+	// will ask for the vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}
