@@ -56,9 +56,9 @@ type Unapplied struct {
 	Effects, Others []byte
 }
 
-// EachUnapplied calls fn for each unapplied entry of the log. It skips the entries that applier.add would drop, such as
-// those of an earlier epoch. If an entry was split into pieces, fn gets the whole entry, with the index of its last
-// piece.
+// EachUnapplied calls fn for each unapplied entry of the log. It skips configuration changes, raft's empty entries, and
+// the entries that applier.add would drop, such as those of an earlier epoch. If an entry was split into pieces, fn
+// gets the whole entry, with the index of its last piece.
 //
 // EachUnapplied must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {

@@ -22,7 +22,7 @@ type LogWriter struct {
 	seconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
-	// writeMu is held during a write. It guards the next two fields. Acquire it before mu.
+	// writeMu is held during a write. It guards LogWriter.failed and LogWriter.changes. Acquire it before mu.
 	writeMu sync.Mutex
 	// failed is set once a write has failed. Nothing may be written after that.
 	failed  bool

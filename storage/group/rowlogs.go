@@ -173,7 +173,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 		return nil
 	}
 	// If the new entries overwrite a part of the log, delete the old entries that follow the last new one. Some of the
-	// old entries may still be in this uncommitted Pebble batch.
+	// old entries may have been added earlier to this same Pebble batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err

@@ -303,8 +303,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Clocks can go back, so an earlier revision may have a later time than last.Time. To find it, also scan the
-		// timestamps of the preceding period, whose length is the constant slack.
+		// Clocks can go back, so an earlier revision may have a later time than last.Time. So start the scan earlier,
+		// at last.Time minus [slack].
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
