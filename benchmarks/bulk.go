@@ -34,8 +34,8 @@ const (
 	bulkPoll = 20 * time.Millisecond
 	// bystanderInterval is the pause between two puts of the [bystander], a client that writes an unrelated key.
 	bystanderInterval = 5 * time.Millisecond
-	// bystanderTime is how long the bystander (a client that writes an unrelated key) runs before the deletion, and
-	// again after it. The second period covers any work that the server defers.
+	// bystanderTime is how long the [bystander] runs before the deletion, and again after it. The second period covers
+	// any work that the server defers.
 	bystanderTime = 5 * time.Second
 	bulkTimeout   = time.Hour
 )

@@ -38,8 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how often the mode "compare" repeats each measurement. If it is positive, the servers are measured one
-	// at a time. If it is 0, they are all measured at the same time.
+	// rounds is how often the mode "compare" measures each server, one server at a time. If it is 0, all servers are
+	// measured once, at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".

@@ -34,8 +34,8 @@ type step struct {
 	failed int // the number of calls that failed from this step's start until the next step or the load's end
 }
 
-// step runs and times one step of an operation. The step's result includes the number of calls that fail before the
-// next step begins.
+// step runs and times one step of an operation. It counts the calls that fail from the start of this step until the
+// start of the next.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()

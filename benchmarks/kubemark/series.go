@@ -17,7 +17,7 @@ type moment struct {
 	storeCores, apiCores float64
 	storeMiB             float64
 	pods                 float64 // the number of running pods
-	callsPerSecond       float64 // the rate at which the benchmark calls kube-apiserver
+	callsPerSecond       float64 // the rate at which kube-apiserver answers the benchmark's calls
 }
 
 // sampleInterval is the time between two samples of the time series.

@@ -34,7 +34,7 @@ var Methods = []Method{Whole, Pages, Stream}
 // Result describes a finished list.
 type Result struct {
 	Keys int
-	// These durations run from the start of the list until its first response and its last response.
+	// First and Took are the times from the start of the list to its first and its last response.
 	First, Took time.Duration
 }
 

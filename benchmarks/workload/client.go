@@ -26,7 +26,7 @@ const (
 
 	keyDigits = 8
 
-	// readFolder is a segment of the key prefix. Prepare puts its keys under this prefix.
+	// readFolder names the folder (key prefix) in which Prepare puts its keys.
 	readFolder = "read"
 )
 
