@@ -237,8 +237,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Limit the shutdown to stopLimit, so that it cannot hang forever. [Main] applies the same limit after a signal,
-	// but not after a failure of the server.
+	// Give up stopLimit after the grace period ends, so that the shutdown cannot hang forever. [Main] limits the
+	// shutdown only after a signal, not after a failure of the server.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

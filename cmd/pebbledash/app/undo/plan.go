@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// A Change is the history of one object since the undo's target time. The undo restores the state of that time.
+// A Change is the history of one object since the undo's target time (see [Plan]).
 type Change struct {
 	// Ref names the object, based on the object's key. Some keys omit the API group, so Ref.Resource.Group may be empty
 	// even if the resource has a group.

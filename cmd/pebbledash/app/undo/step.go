@@ -60,7 +60,7 @@ type Step struct {
 	Before, After *unstructured.Unstructured
 
 	specificity Specificity
-	// old is the version that the object had at the undo's target moment.
+	// old is the version that the object had at the undo's target time.
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured
