@@ -56,8 +56,8 @@ func (st *Store) changeLimits() error {
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This class of keys is new: the operator has just given a resource its own limits. Start from the time of
-			// the default class (""), to which the resource belonged before.
+			// This class of keys is new, for example because a resource has just been given its own limits. Start from
+			// the cutoff time of the default class (""), to which the keys belonged before.
 			t = st.forgotten[""]
 		}
 		if !does {

@@ -143,7 +143,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// The running cluster knows neither this member nor one of the other initial members. The two may really be
+		// This member and at least one other initial member are unknown to the running cluster. They may really be
 		// forming a new cluster. One misconfigured member must not keep them from starting.
 		return nil
 	}

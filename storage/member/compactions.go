@@ -58,7 +58,7 @@ func (c *compactions) advance() {
 	c.next.Store(c.pending.First())
 	if rev > 0 {
 		// Tell each group's store to compact, even if reads below rev are already refused. Restoring a snapshot can
-		// raise that limit for reads (see Space.RaiseFloor) without compacting the stores.
+		// make such reads fail (see Space.RaiseFloor) without compacting the stores.
 		//
 		// c.mu is held, so [compactions.lastEffective] never sees only some of the stores updated.
 		c.backend.space.SetCompacted(rev)

@@ -199,7 +199,7 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind gives a new directory its identity, and stores that identity durably. All required fields must be set.
+// Bind gives a new directory its identity, and stores that identity durably. The identity must be complete.
 //
 // If the directory already has an identity, Bind only checks that the non-zero fields of the argument match the stored
 // identity. The check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.

@@ -86,8 +86,8 @@
 //     every group has the same replicas as core. A member makes a removal durable in its own state before it
 //     refuses connections from the removed member.
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
-//     keep them open, unless env.run started it. Close does not wait for calls that hang on a failed disk.
-//     Such calls keep the directory locked until the process ends (closing.go).
+//     keep them open, unless env.workers already counts it. Close does not wait for calls that hang on a
+//     failed disk. Such calls keep the directory locked until the process ends (closing.go).
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

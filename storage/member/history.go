@@ -198,7 +198,7 @@ type extent struct {
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
-	// droppedSlots counts the slots that the history store has dropped. A slot holds the versions of ten minutes.
+	// droppedSlots counts how often the history store has dropped all or part of a ten-minute slot of versions.
 	droppedSlots int64
 }
 

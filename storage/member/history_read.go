@@ -311,8 +311,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 				// v was written before a gap in the history, so its key may have been deleted during the gap. The
 				// history is complete after w.head.From, so look up the key's first version after that revision:
 				//
-				//   - If there is none, drop v. Only replaced or deleted versions enter the history, so the key must
-				//     have changed during the gap.
+				//   - If there is none, drop v. v is from the history store, so it has been replaced or deleted. That
+				//     must have happened during the gap.
 				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{

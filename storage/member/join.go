@@ -81,8 +81,8 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. askFirst raises it to twice
-// the dial timeout, which grows with the election timeout.
+// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. askFirst uses twice the
+// dial timeout if that is longer. The dial timeout grows with the election timeout.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.

@@ -239,8 +239,8 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Abort the calls to a former sequencer only if it was already silent when the new leader was elected, and had
-		// been for more than half an election timeout.
+		// Abort the calls to a former sequencer only if it fell silent more than half an election timeout before the
+		// new leader was elected.
 		//
 		// Silence that begins after the election is normal: the former sequencer is now a follower, and followers send
 		// each other no raft messages. In that case keep waiting, because it can still report which writes had no
