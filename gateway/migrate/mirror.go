@@ -440,8 +440,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld raises m.head, the source's last known revision, to the newest revision that the watch has queued.
-// It does so only if queuedAt is more than pollInterval ago.
+// refreshHeadIfOld raises m.head, the source's last known revision, to the revision in the header of the newest watch
+// response. It does so only if queuedAt is more than pollInterval ago.
 //
 // The source is not polled while changes are being sent, so m.head becomes stale. Without the refresh, a destination
 // that falls behind would be reported as "in step".

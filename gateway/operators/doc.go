@@ -35,7 +35,7 @@
 //
 // # Invariants
 //
-//  1. Requests of etcd clients do not pass through this API. The API works only when it is called.
+//  1. Requests of etcd clients do not pass through this API. The API causes no load unless it is called.
 //  2. The server spends at most 1/30 of its time counting the store's contents, however often users ask for
 //     the counts.
 //  3. Stored values appear only in versions of objects, and are never cached.
