@@ -41,7 +41,8 @@ type watchStream struct {
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending, which polls the progress ticker once in every deliveriesPerTick calls.
+	// turn counts the calls of handlePending. A busy stream uses the count to check only occasionally whether progress
+	// notifications are due (see deliveriesPerTick and pushProgress).
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch

@@ -102,8 +102,8 @@ type Call struct {
 	// uploadElem is the call's element in uploads.waiting, the queue of large requests that wait for permission to
 	// send. It is nil if the call is not in that queue.
 	uploadElem *list.Element
-	// drained is signaled when the call's send queue shrinks or the call ends. It is set only for streaming calls, and
-	// for unary calls that use SendLong.
+	// drained is signaled when the call's send queue shrinks or the call ends. It is nil for a unary call that does
+	// not use SendLong.
 	drained *sync.Cond
 	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
 	corked atomic.Bool

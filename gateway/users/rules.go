@@ -205,7 +205,7 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	// This member's users and roles may be stale, so check a linearizable stream against the latest ones. Do it now,
 	// because a stream cannot be retried once it has begun.
 	//
-	// A member without users skips the fetch. If users are added during the stream, RecheckStream checks again.
+	// Skip this step if the member has no users. If users are added during the stream, RecheckStream checks again.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
