@@ -151,7 +151,7 @@ func (k *keeper) EndRound(to int64) {
 	if errors.Is(k.err, errNoTimes) {
 		// The cluster has, or recently had, a member that runs an older release, so no revision timestamps were
 		// recorded.
-		st.cfg.Logger.Info("not saving compacted versions to the history until all members are upgraded",
+		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
 		st.Lost.Add(1)
@@ -161,7 +161,7 @@ func (k *keeper) EndRound(to int64) {
 	st.drop(&k.run.run)
 }
 
-var errNoTimes = errors.New("history: revision timestamps are missing until all members are upgraded")
+var errNoTimes = errors.New("history: no revision has a timestamp yet")
 
 // checkHasTimes returns errNoTimes if no group has recorded a revision timestamp.
 func (st *Store) checkHasTimes() error {

@@ -35,7 +35,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
-		return res, fmt.Errorf("sim: a streamed range differs from the size that the store reported for it: "+
+		return res, fmt.Errorf("sim: a streamed range does not match its announced totals: "+
 			"got %d of %d keys (%d bytes) at revision %d, want %+v", n, res.Count, size, res.Revision, *said)
 	}
 	res.KVs = kvs

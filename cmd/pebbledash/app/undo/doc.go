@@ -1,10 +1,10 @@
-// Package undo restores the objects of a Kubernetes cluster to their state at an earlier moment, the target moment. By
+// Package undo restores the objects of a Kubernetes cluster to their state at an earlier moment, the target time. By
 // default it restores only "declared" objects and fields: those written by people or their tools, not by controllers.
 // The command "pebbledash history apply" uses it.
 //
 // A [Plan] is made and carried out in three stages:
 //
-//	Add      adds a provisional step for an object that has changed since the target moment
+//	Add      adds a provisional step for an object that has changed since the target time
 //	Resolve  asks kube-apiserver about the added objects, and pairs PersistentVolumeClaims with their volumes
 //	Do       writes the objects
 //

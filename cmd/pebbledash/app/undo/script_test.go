@@ -76,7 +76,7 @@ type model struct {
 	t        *testing.T
 	mu       sync.Mutex // held while a request is served
 	live     map[Ref]*unstructured.Unstructured
-	changes  map[Ref]*Change // changes since the target moment; nil before the "moment" command
+	changes  map[Ref]*Change // changes since the target time; nil before the "moment" command
 	revision int
 	refused  string
 	// raced holds the objects whose first dry run was answered with a conflict.

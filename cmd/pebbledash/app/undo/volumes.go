@@ -21,7 +21,7 @@ var (
 	errDiskUnknown = errors.New("the backing disk may be gone")
 )
 
-// pastVolume is the history of a PersistentVolume since the moment that the undo returns to.
+// pastVolume is the history of a PersistentVolume since the target time of the undo.
 type pastVolume struct {
 	// versions are sorted from the oldest to the newest. There is at least one.
 	versions []*unstructured.Unstructured
@@ -29,7 +29,7 @@ type pastVolume struct {
 	err error
 }
 
-// pastVolumes holds the PersistentVolumes that have changed since the moment that the undo returns to.
+// pastVolumes holds the PersistentVolumes that have changed since the target time of the undo.
 type pastVolumes struct {
 	byName map[string]*pastVolume
 	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
