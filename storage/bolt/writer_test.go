@@ -267,7 +267,7 @@ func TestReserve(t *testing.T) {
 	for n := range 30 {
 		many.rows = append(many.rows, row{fmt.Appendf(nil, "%017d", n), make([]byte, 1000)})
 	}
-	require.ErrorContains(t, bolt.Write(io.Discard, layout, fillWith([]bucket{many})), "were planned")
+	require.ErrorContains(t, bolt.Write(io.Discard, layout, fillWith([]bucket{many})), "exceed their planned size")
 }
 
 func TestMillion(t *testing.T) {
