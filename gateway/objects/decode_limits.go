@@ -19,8 +19,8 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the combined length of all field paths in an object. This limit also bounds the size of
-	// the result of Changes, and the amount of indentation in the object's YAML.
+	// maxPathBytes limits the combined length of all field paths in an object. Long paths inflate the output: Changes
+	// lists a full path for each changed field, and YAML indents each field by its depth.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.

@@ -82,8 +82,8 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		// Skip a map of lists. Protobuf wraps each list in an extra message, and there is no Go struct to check that
-		// message against.
+		// Do not look for losses in a map of lists, such as map[string]ExtraValue. Protobuf wraps each list in an extra
+		// message. The Go type is a plain slice, so it does not show which fields of that message are known.
 		if typ.Elem().Kind() != reflect.Slice {
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)

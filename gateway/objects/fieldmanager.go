@@ -36,8 +36,8 @@ const (
 	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
 	// applied. It is not a real writer.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is the longest time by which a managedFields entry may predate the creation of its object. Earlier
-	// entries are assumed to have been copied from a manifest.
+	// maxCreateDelay is how much older than its object a managedFields entry can be. An entry may be stamped just
+	// before the object is created. A much older one is assumed to have been copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -60,9 +60,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Drop the managedFields entries whose timestamps are too old for this write. A write updates the timestamp of its
-	// manager's entry. The exception is a write to the scale subresource, which sets no timestamp. So keep the entries
-	// that have none.
+	// Find the managedFields entries that this write could have made. Such an entry has a recent timestamp, or none at
+	// all: a write to the scale subresource sets no timestamp.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

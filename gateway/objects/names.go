@@ -52,8 +52,8 @@ func Resource(name string) string {
 	return name
 }
 
-// PathOfStored converts the name of a resource to its path below --etcd-prefix. The name must be exactly as the
-// operators' API reports it: a plural, optionally followed by a dot and the API group.
+// PathOfStored converts a resource name, as the operators' API reports it, to its path below --etcd-prefix. For
+// example, "widgets.example.com" becomes "example.com/widgets". Singular and short names are not resolved.
 func PathOfStored(name string) (string, error) {
 	if resource, group, ok := strings.Cut(name, "."); ok {
 		name = group + "/" + resource

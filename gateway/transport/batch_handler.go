@@ -21,8 +21,9 @@ func (s *Server) HandleBatch(handler func(calls []*Call), methods ...string) {
 	}
 }
 
-// Message returns the encoded request. The bytes are never overwritten, so the caller may keep
-// them. REQUIRES: the batch handler has not returned.
+// Message returns the encoded request. The bytes stay valid indefinitely.
+//
+// REQUIRES: Message is called before the batch handler returns.
 func (s *Call) Message() []byte {
 	s.copyBody()
 	return s.body[messagePrefix:]
@@ -39,12 +40,13 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 // ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd registers a callback that runs at most once, on the first of these events:
-//   - The call is canceled or its deadline passes. The callback receives the context's error.
-//   - timeLimit passes. The callback receives ErrTimeLimit, and the context stays valid.
+// OnEnd registers a callback for giving up on a call. The callback runs at most once, on the first of these events:
+//   - The call is canceled, or the client's deadline passes. The callback receives the context's error.
+//   - The server's own timeLimit passes. The callback receives ErrTimeLimit. The call and its context stay open.
 //
-// If the context has already ended, OnEnd runs the callback at once. The callback may run while the call is being
-// answered.
+// If the context has already ended, OnEnd runs the callback at once.
+//
+// NB: the callback can race with the normal answer. The caller must ensure that only one of them answers the call.
 func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()

@@ -15,9 +15,8 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the concurrent uploads (requests larger than streamWindow). Further
-	// uploads wait, but each of them may already have sent streamWindow bytes. The limit is below maxIncompleteBytes to
-	// leave room for the bytes of these waiting uploads.
+	// maxUploadBytes limits the total size of the uploads in progress. They get three quarters of the memory for
+	// incomplete messages. The rest is for waiting uploads, which may each have sent streamWindow bytes already.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
@@ -40,12 +39,11 @@ const (
 	// maxUnreadBytes limits the memory held by answers that the client has not read yet. The limit is per connection
 	// and per kind of answer (budget.go).
 	maxUnreadBytes = 64 << 20
-	// maxCharge is the most that a memory [budget] is charged for one answer, in bytes. Without this cap, a single
-	// large list could fill the budget and delay other calls.
+	// maxCharge is the most bytes that one answer counts toward maxUnreadBytes, however large the answer is. Otherwise
+	// one large list could use up that limit and delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on the unread answers in one memory [budget]. At this limit, the server sends
-	// errUnread instead of a large answer. maxUnreadBytes is only a soft limit, because the server queues some answers
-	// beyond it (see keptAnswers).
+	// maxOverdrawn is the hard limit behind the soft limit maxUnreadBytes. The answer to a write can exceed the soft
+	// limit, because the write cannot be run again later. At the hard limit, errUnread replaces a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

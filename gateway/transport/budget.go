@@ -18,8 +18,8 @@ import (
 //
 // Invariant: on an open connection, budget.waiting is empty unless the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers, plus the memory reserved for retries. The server retries a
-	// read-only call if it had to drop the call's first answer for lack of room.
+	// bytes is the memory charged for queued answers. It includes room reserved for the answers of calls that are
+	// running a second time, after their first answer did not fit.
 	bytes   int
 	waiting list.List // of *Call
 }
@@ -28,14 +28,14 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
 // These constants are the kinds of answers, and index conn.budgets. Each kind has its own memory [budget].
 //
-// Several clients may share a connection through a proxy. With separate budgets, one slow client delays fewer calls of
-// the other clients.
+// Several clients may share a connection through a proxy. If one of them does not read its large lists, it fills only
+// the budget for wideReads. The other clients' writes and small reads go on.
 const (
 	// keptAnswers are short answers, and the answers of calls that are unsafe to repeat. If their memory [budget] is
 	// full, the server still queues them, but makes new calls wait.
 	keptAnswers = iota
-	// fittingReads are answers that fit into their stream's send window, and belong to read-only calls. Only
-	// connection-level flow control can delay them.
+	// fittingReads is the kind for a read-only call's answer that fits into the stream's send window. It has its own
+	// budget because it never waits for the client to read that particular stream.
 	fittingReads
 	// wideReads are answers that exceed their stream's send window, and belong to read-only calls. Such an answer
 	// stays queued until the client reads from its stream.
@@ -93,8 +93,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked queues a call until the memory budget b has room for answers again. If the waiting request would take
-// the connection above maxIncompleteBytes, postponeLocked resets the call instead and returns false.
+// postponeLocked makes a call wait until budget b has room for its answer. If the connection has no memory left to hold
+// the request meanwhile, postponeLocked resets the call and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()

@@ -56,8 +56,8 @@ type Call struct {
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
-	// uploadBytes is the length that a large request has announced in its message prefix. It counts against
-	// maxUploadBytes while the client is allowed to send the request (hasUploadTurn).
+	// uploadBytes is the announced length of a large request. Large requests take turns under a shared byte limit (see
+	// [uploads]), and the call uses this much of the limit during its turn.
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
@@ -179,8 +179,8 @@ func (s *Call) decode(v any) error {
 
 // The method answer ends a unary call with a message or an error.
 //
-// If the memory [budget] for unread answers is full, the message may be dropped. The call then stays open, and its
-// handler runs again later. This happens only to calls that changed nothing (see Config.Repeatable).
+// A read-only call (see Config.Repeatable) stays open if its [budget] for unread answers is full. Its message is
+// dropped, and its handler runs again when the budget has room.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

@@ -78,8 +78,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the number of request bytes that count against maxIncompleteBytes. It covers partly received
-	// messages, and the requests of calls that wait for room in a memory [budget].
+	// unfinished is the memory held by requests that no handler has taken over yet, in bytes. Such a request is still
+	// arriving, or its call is postponed (see postponeLocked). The limit is maxIncompleteBytes.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
@@ -89,8 +89,8 @@ type conn struct {
 	// pingedAt is the value of the coarse clock Server.ticks when a keepalive ping was sent. It is 0 if no ping awaits
 	// an answer.
 	pingedAt uint32
-	// lastAnswers is the [Answers] value that most recently added this connection to its list of connections to flush.
-	// Answers.Add checks this field to avoid adding the connection once per answer. Answers.Send clears the field.
+	// lastAnswers keeps an [Answers] from listing this connection once per answer. Answers.Add sets it, and
+	// Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender
@@ -228,8 +228,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked stops counting the memory of the call's request against the connection's limits. It also removes the
-// call from the active or waiting [uploads] of large requests.
+// releaseLocked gives back the call's share of the connection's limits on requests: its memory, and its turn to upload
+// or its place in the queue for one (see [uploads]).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

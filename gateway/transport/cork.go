@@ -47,8 +47,8 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// Do not cork a stream that is waiting for its client to read, because it will not send soon. While one stream is
-	// corked, the connection holds back the small messages of the other streams too (see [Corker]).
+	// A cork holds back the small messages of the whole connection until this stream has sent (see [Corker]). So do not
+	// cork a stream that is waiting for its client to read: it will not send soon.
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}

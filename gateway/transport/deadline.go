@@ -48,10 +48,8 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose deadline has passed.
-//
-// A call can also have a time limit, set by [Call.OnEnd]. If that limit has passed, expire runs the OnEnd callback with
-// ErrTimeLimit, but does not end the call.
+// expire ends the calls whose client's deadline has passed. It also reports the expiry of the server's own time limits
+// (see [Call.OnEnd]).
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -96,6 +94,7 @@ func (c *conn) expire() {
 		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
+		// The call stays open. Answering it is up to the batch handler.
 		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()

@@ -65,10 +65,11 @@
 //  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
 //     this limit is reset. Messages that exceed a stream's flow-control window take turns: at most 64 are
 //     received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
-//  4. Unread unary answers: three budgets of 64 MiB each (budget.go). If a call is already running and cannot
-//     be repeated, its answer is queued even when the budget is full. Once a budget's usage reaches 256 MiB,
-//     the server replaces long answers with an error. Each stream queues one message. When all streams together
-//     queue more than 64 MiB, the stalled streams are reset.
+//  4. Unread answers: unary answers have three budgets of 64 MiB each (budget.go). Two are for the large answers of
+//     read-only calls. If such an answer finds its budget full, it is dropped, and the call runs again later. The
+//     third budget is for all other answers. If it is full, new calls wait, but running calls still add their answers.
+//     From 256 MiB on, an error replaces each large answer. Streams have no budget, and queue one message each. When
+//     all streams together queue more than 64 MiB, the stalled streams are reset.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
@@ -89,9 +90,9 @@
 // and the writer are the goroutines that read and write the connection.
 //
 //  1. A new call waits while the budget for answers that cannot be dropped (keptAnswers) is full.
-//     dischargeLocked starts the call. If the client never reads, see item 3. TestPostponedCallsResume.
+//     dischargeLocked starts the call. If the client never reads, see wait 3. TestPostponedCallsResume.
 //  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
-//     again. If the client never reads, see item 3. TestBurstOfReads.
+//     again. If the client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
 //     If another call waits for the same budget and the stream's window is closed, the short timeout applies
@@ -100,7 +101,7 @@
 //     them. If the client never reads, the stream normally stays open and blocks nothing else. But if all
 //     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
 //     TestHTTP.
-//  5. LongMessage.Wait waits as in item 4, but a unary call is reset after the long timeout in any case.
+//  5. LongMessage.Wait blocks as in wait 4, but a unary call is reset after the long timeout in any case.
 //     TestSendersAreWoken.
 //  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
 //     upload ends, or delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload.
@@ -113,7 +114,7 @@
 //     the stream stays open and blocks nothing else. TestReceiverEndsWithHandler.
 //  9. The writer waits for the socket. If the client never reads, the connection is closed after the long
 //     timeout. TestSlowReader.
-//  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see item 9. TestReaderWaitsForWriter.
+//  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see wait 9. TestReaderWaitsForWriter.
 //  11. The reader waits while 1,000 canceled calls are still running. Their contexts have ended, and
 //     handlerReturnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an

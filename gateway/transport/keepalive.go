@@ -68,16 +68,15 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 }
 
 // windowProbe is the payload of a probe: the ping that a grpc-go client sends to size its flow-control windows. The
-// client sends a probe whenever it receives data, unless its last probe is still unanswered. It widens its windows if
-// it receives 42 KiB of data between the probe and the ack.
+// client sends a probe whenever it receives data, unless its last probe is still unanswered.
 //
 // If the server acked at once, every small response would trigger a new probe, and double the wake-ups on both sides.
-// So the server delays the ack until one of these happens:
-//   - It has sent probeBytes of data since it acked the previous probe.
-//   - The periodic [conn.tick] runs.
+// So the server delays the ack until it has sent probeBytes since the previous ack, or until the next [conn.tick].
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	probeBytes  = 32 << 10
+	// The client widens its windows if it receives 42 KiB between a probe and its ack. probeBytes is less than that, so
+	// the delay does not keep the windows from growing.
+	probeBytes = 32 << 10
 )
 
 func (c *conn) isProbeDueLocked() bool {
@@ -114,11 +113,9 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has stopped reading. The server assumes so if its output makes no progress for
-	// WriteTimeout in one of these states:
-	//   - A write is in progress.
-	//   - The socket's send queue is not empty, and the server has more to send.
-	//   - The socket's send queue is not empty, and the server is closing the connection.
+	// Close the connection if the server has waited WriteTimeout for the client to read anything. The server waits
+	// during a write. It also waits for the socket's send queue to drain, but only if it has more to send or wants to
+	// close the connection.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
@@ -154,8 +151,9 @@ func (c *conn) deliveredOffsetLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed
 	}
-	// A slow client may need minutes to drain the socket's send queue, and no write completes meanwhile. So any change
-	// in the queue's size counts as progress.
+	// Completed writes normally show that the client is reading. But a slow client may need minutes to drain the
+	// socket's send queue, and no write completes meanwhile. To keep that client from timing out, count any change in
+	// the queue's size as progress too.
 	if n := c.backlog.bytes(); n != c.backlogBytes {
 		c.backlogBytes, c.progressAt = n, now
 	}

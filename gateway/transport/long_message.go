@@ -12,12 +12,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage is a message that is sent in parts while it is being produced. Its methods must not be called
-// concurrently, except for Wait.
+// LongMessage is a message that is sent in parts while it is being produced. [SendLong] creates it. Its methods must
+// not be called concurrently, except for Wait.
 //
-// Once a unary handler has called SendLong, the server ignores the response that the handler returns. If the handler
-// returns an error, the server aborts the call and drops the unsent parts. The handler must not return Unavailable if
-// it has changed anything, because the client may then retry the call automatically.
+// In a unary call, the LongMessage replaces the response that the handler returns. If the handler returns an error, the
+// server aborts the call and drops the unsent parts. NB: after Unavailable, the client may retry the call
+// automatically. So a handler that has modified data must not return that code.
 //
 // A streaming handler may send any of its messages as a LongMessage. If the handler returns in the middle of a message,
 // the stream is reset.

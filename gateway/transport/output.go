@@ -18,8 +18,8 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when the piece has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if this piece is the rest of a larger piece that was split. The first part uses the same
-	// buffer, and might not have been written yet.
+	// isRemainder is set if the start of the piece was sent in an earlier frame. That frame might not be written yet,
+	// so buffer must not be freed until it is.
 	isRemainder bool
 }
 
@@ -53,8 +53,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the data of the next write, and takes ownership of p.buffer. If p.data is empty, add only arranges
-// for p.buffer to be freed after that write.
+// add appends p.data to the next write, and frees p.buffer once it is no longer needed. With forceCopy, even large data
+// is copied. Adding a piece without data is a way to keep its buffer alive until after the write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

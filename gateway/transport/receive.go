@@ -36,8 +36,8 @@ func (c *conn) read(onReady func()) error {
 			return err
 		}
 		if c.heardClosing {
-			// The client has acknowledged the ping that the server sent after its first GOAWAY. Every stream that the
-			// client opened before the ack is now registered, so the server can refuse new streams.
+			// The client has seen the first GOAWAY of a graceful close (closing.go). All streams that it opened before
+			// then are now registered. Send the final GOAWAY, and refuse any later streams.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -413,10 +413,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked tries to mark a call as running, and reports whether it did. It returns false in these cases:
-//   - The call is already ending.
-//   - The call must be refused. beginLocked sends the refusal.
-//   - The client has too many unread answers (see [budget]). beginLocked postpones the call.
+// beginLocked marks a call as running, and returns true if the caller should start its handler. Otherwise the call
+// needs nothing more from the caller: it was already ending, or beginLocked has refused or postponed it.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.
@@ -425,6 +423,7 @@ func (c *conn) beginLocked(s *Call) bool {
 		s.refuseLocked()
 		return false
 	case c.budgets[keptAnswers].full():
+		// The client has too many unread answers. resumeLocked starts the call when there is room again.
 		c.postponeLocked(s, &c.budgets[keptAnswers])
 		return false
 	}

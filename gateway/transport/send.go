@@ -49,11 +49,11 @@ type sender struct {
 	ackTimer *time.Timer
 	// sentSincePing is set if a call has sent anything since the client's last ping.
 	sentSincePing bool
-	// probePending is set while the server delays the ack of a windowProbe ping. grpc-go clients send these pings to
-	// size their flow-control windows.
+	// probePending is set while the server owes an ack for grpc-go's [windowProbe] ping. Each ack lets the client ping
+	// again, so the server holds it back until it has sent probeBytes, or until the next tick.
 	probePending bool
-	// probeAckEnd is the offset in the outgoing byte stream at which the last ack of a windowProbe ping ends. grpc-go
-	// clients send these pings to size their flow-control windows.
+	// probeAckEnd is the number of bytes of output up to and including the last ack of a [windowProbe] ping. The next
+	// ack is due probeBytes later.
 	probeAckEnd int64
 	corks       corks
 
@@ -99,8 +99,8 @@ func (c *conn) maySkipLineLocked() bool {
 	return c.outputLen() < maxOutput
 }
 
-// sendQueueLocked sends the first few frames that are queued for a call. To send any remaining data, the call waits in
-// c.line, the connection's round-robin queue.
+// sendQueueLocked starts sending a call's queued data. It sends up to firstFrames frames at once. For the rest, it
+// schedules the call to take turns with the connection's other calls.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lineElem != nil {
 		return
@@ -191,8 +191,7 @@ func (c *conn) sentLocked(s *Call) {
 func (c *conn) dropQueueLocked(s *Call) {
 	if len(s.queue) > 0 {
 		if p := &s.queue[0]; p.isRemainder && !c.copyOutput && (c.writing || c.out != nil) {
-			// The connection's pending output may still refer to an earlier part of p.buffer. So hand the buffer to the
-			// output, which frees it after the write.
+			// Do not free p.buffer yet: an unwritten frame may still point into it. Have it freed after the next write.
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
@@ -256,8 +255,10 @@ func (c *conn) write(wait bool) {
 // writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		// If writing may take long, continue on a new goroutine. The caller may be the connection's reading goroutine
-		// or an RPC handler, and these have other work.
+		// The caller may be the connection's reader or a handler, and has other work. Leave the writing to a new
+		// goroutine in two cases:
+		//   - More output keeps arriving.
+		//   - The write is large and might block, because it goes through a layer such as TLS.
 		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {

@@ -22,9 +22,10 @@ import (
 
 // Config configures a Server. Zero values select the defaults.
 type Config struct {
-	// Credentials perform the handshake; nil means no handshake. If the handshake returns a net.Conn that implements
-	// syscall.Conn, the server uses that net.Conn only to read the HTTP/2 preface. It then reads and writes the
-	// underlying socket directly.
+	// Credentials perform the handshake; nil means no handshake.
+	//
+	// NB: if the resulting net.Conn implements syscall.Conn, the server bypasses it after the HTTP/2 preface, and uses
+	// the socket directly. So a net.Conn that transforms the bytes, as TLS does, must not implement syscall.Conn.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.

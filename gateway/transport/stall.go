@@ -2,8 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory. The timeout is then
-// Config.WriteTimeout / shortTimeoutDivisor, with a minimum of uploadStallTicks.
+// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory. With the default
+// Config.WriteTimeout of a minute, the short timeout is five seconds.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
@@ -43,13 +43,13 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes that no memory [budget] counts, up to maxCharge. Streaming
-// calls and LongMessages have such bytes. resetStalledLocked limits their sum on each connection.
+// unbudgetedBytesLocked returns the queued bytes of a streaming call or a LongMessage. These have no memory [budget],
+// so resetStalledLocked limits them instead. For a call with a budget, the result is 0.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
 	}
-	return min(s.queued, maxCharge)
+	return min(s.queued, maxCharge) // One huge message must not use up the limit on its own.
 }
 
 // unreadForLocked returns the time since the client last read any of the call's data, in ticks of the coarse clock

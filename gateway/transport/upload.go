@@ -98,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Make the window one byte larger than the message needs. If the client wrongly sends a second message, its first
-	// byte can then arrive, and the call fails. Otherwise flow control would block that message forever.
+	// Ask for one byte more than the message needs, so that the server can detect and reject a second message. Without
+	// the extra byte, flow control would block that message, and the call would hang.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -122,13 +122,12 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The call needs a wider flow-control window, but only a limited number of calls may have one (see [uploads]).
-	// Widen the window now if possible. Otherwise queue the call for a wider window, once the client has used half of
-	// the current one.
+	// The request needs a wider flow-control window, and calls take turns to get one (see [uploads]).
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
 	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
+		// Join the queue only now that half of the window is used. Until then, the client could send without a turn.
 		s.uploadElem = u.waiting.PushBack(s)
 	}
 	return true
@@ -215,10 +214,10 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked withdraws the call's permission to send a large request, if it has one (see [uploads]). It then grants
-// the permission to waiting calls, in order, as far as the limits allow.
+// endTurnLocked ends the call's turn to send a large request, if it has one (see [uploads]). It then gives turns to
+// waiting calls, in order, as far as the limits allow.
 //
-// NB: the call's flow-control window does not shrink.
+// NB: the client can still send the bytes that it was granted during the turn.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

@@ -70,8 +70,9 @@ type ObjectVersion struct {
 	Raw []byte `json:"raw,omitempty"`
 }
 
-// Author describes a kube-apiserver user who may have written a version. It also describes the user's request that
-// matches the version. If several such requests exist, only the fields on which they agree are set.
+// Author is a kube-apiserver user who may have written a version, according to the audit events. The details come from
+// the user's request. If several of the user's requests could have written the version, the details in which they
+// differ are left empty.
 type Author struct {
 	// User is the name of the user.
 	User string `json:"user"`
@@ -86,8 +87,8 @@ type Author struct {
 	UserAgent string `json:"userAgent,omitempty"`
 	// AuditID identifies the request in kube-apiserver's audit log.
 	AuditID string `json:"auditID,omitempty"`
-	// Exact is true if kube-apiserver's response to the request identifies the written version or the deleted object.
-	// If Exact is false, the request matches the version only by object, verb, field manager and time.
+	// Exact is true if the request is known to have made this change, because kube-apiserver's response identifies the
+	// written version or the deleted object. Otherwise only the object, verb, field manager and time match.
 	Exact bool `json:"exact,omitempty"`
 }
 
@@ -116,8 +117,9 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the resources for which the history is turned off. Their compacted versions may be missing. The
-	// name "*" stands for all resources that have no history limits of their own. Events and leases are never listed.
+	// NotKept names the resources for which the history is turned off. Their compacted versions may be missing. "*"
+	// means that the history is off by default, for every resource without a setting of its own. Events and leases are
+	// left out of this list even if their history is off.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`

@@ -90,7 +90,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Author describes a kube-apiserver user who may have written a version. It also describes the user's request that matches the version. If several such requests exist, only the fields on which they agree are set.",
+				Description: "Author is a kube-apiserver user who may have written a version, according to the audit events. The details come from the user's request. If several of the user's requests could have written the version, the details in which they differ are left empty.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"user": {
@@ -150,7 +150,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 					},
 					"exact": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Exact is true if kube-apiserver's response to the request identifies the written version or the deleted object. If Exact is false, the request matches the version only by object, verb, field manager and time.",
+							Description: "Exact is true if the request is known to have made this change, because kube-apiserver's response identifies the written version or the deleted object. Otherwise only the object, verb, field manager and time match.",
 							Type:        []string{"boolean"},
 							Format:      "",
 						},
@@ -372,7 +372,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "NotKept names the resources for which the history is turned off. Their compacted versions may be missing. The name \"*\" stands for all resources that have no history limits of their own. Events and leases are never listed.",
+							Description: "NotKept names the resources for which the history is turned off. Their compacted versions may be missing. \"*\" means that the history is off by default, for every resource without a setting of its own. Events and leases are left out of this list even if their history is off.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{

@@ -117,9 +117,7 @@ func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 }
 
 // checkOthers returns backup.ErrInUse if another valid lock conflicts with l. It also removes expired locks.
-//
-// firstListing is the result of listLocks from before l was written. A lock that has been rewritten since then counts
-// as valid.
+// firstListing is the result of listLocks from before l was written.
 func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstListing map[string]time.Time) error {
 	written, err := l.b.listLocks(ctx)
 	if err != nil {
@@ -132,12 +130,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// The timestamp of our own lock serves as the bucket's current time. Another lock has expired if both
-		// conditions hold:
-		//   - It has not been renewed since firstListing was read. Without this check, a live lock could look expired
-		//     if our process froze after writing its own lock.
-		//   - Its timestamp differs from ours by more than lockLife. The timestamp can be ahead of ours if the bucket's
-		//     clock was set back.
+		// Our own lock's timestamp serves as the bucket's current time. Another lock has expired if it is more than
+		// lockLife older. The same goes if it is that much newer, because the bucket's clock may have been set back.
+		//
+		// But a lock that was renewed since firstListing has a live holder, whatever its timestamp. It can be much
+		// newer than ours if our process froze after writing its own lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
