@@ -34,15 +34,13 @@ type step struct {
 	failed int // the number of calls that failed from this step's start until the next step or the load's end
 }
 
-// step runs and times one step of an operation. It counts the calls that fail from the start of this step until the
-// start of the next.
+// step runs and times one step of an operation. Failed API calls are attributed to this step until the next one starts.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the step's failure count at minus the current total. When the next step begins or the load ends,
-	// settleFailures adds the new total. That leaves the number of failures in between.
+	// A step's failures are the total at its end minus the total at its start. settleFailures adds the former later.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -66,8 +64,9 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures completes the failure count of the latest step. A second call for the same step would make the count
-// wrong.
+// settleFailures finishes counting the latest step's failures, by adding the total number of failed calls so far.
+//
+// REQUIRES: it is called only once for each step, when the next step begins or the load ends.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()

@@ -19,10 +19,10 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration for which a queue is charged when one of its requests starts.
+	// maxDurationEstimate caps the estimate of a request's duration.
 	//
-	// The estimate is a moving average (fairQueues.guess), so it is far too high after a stall. Without the cap, the
-	// excess charge would delay the queue's other requests until the overcharged request ends.
+	// The queue that has used the least time goes first. A running request counts with its estimate until it ends.
+	// After a stall, the estimate is far too high. Without the cap, it would hold back the rest of the request's queue.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -71,8 +71,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual clock. Dispatching a request advances the clock to the virtual start time of that request's
-	// queue. If no other request is waiting, the clock jumps to fairQueues.latest.
+	// now is the virtual clock. Virtual time measures service received, in seats times duration. The clock follows the
+	// queue that was served last. A queue that was empty starts no earlier than now, so it cannot save up credit.
 	now time.Duration
 	// latest is the highest virtual start time (queue.start) that any queue has had.
 	latest time.Duration

@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that is set aside for requests that join an empty queue. It keeps a
-	// flood of large requests from crowding out other flows.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. A flow that
+	// floods the gate soon has no empty queue, so this room remains for the other flows.
 	reservedBytes = 16 << 20
 )
 
@@ -121,8 +121,8 @@ type arrival struct {
 	client   *peer.Peer
 }
 
-// enqueue queues a request, and adds its size to g.waitingBytes. If the request is refused, enqueue returns the reason.
-// Otherwise enqueue returns [admitted], even if the request must still wait for seats.
+// enqueue queues a request, or returns the reason for refusing it. Here [admitted] means only "not refused": the
+// request may still be waiting for seats. A queued request's size is added to g.waitingBytes.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

@@ -25,8 +25,7 @@ const (
 	DefaultMaxMutatingInflight = 200
 )
 
-// maxLimit is the largest concurrency limit that can be set for a resource. The estimate of a list's size also uses it,
-// as an upper bound for RangeRequest.Limit.
+// maxLimit is the largest concurrency limit that can be set for a resource.
 const maxLimit = 1 << 20
 
 // Password checks may use at most 1/passwordShare of the processors.

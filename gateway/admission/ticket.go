@@ -78,9 +78,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 
 // Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
 //
-// notify is called when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
-// must use the same notify function. If several tickets finish together, only the first ticket's function is called,
-// and it receives them all.
+// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call can report
+// several tickets, so all tickets of a Limiter must use the same notify function.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -121,8 +120,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// If dequeue returns false, the request has just been given its seats and has left the queue. Ticket.onSeated will
-	// then see that t.over is set, and release the seats.
+	// Canceling can race with getting seats. If dequeue returns false, the request has just received seats that it no
+	// longer wants. Ticket.onSeated will see that the wait is over, and release them.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)

@@ -66,8 +66,9 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates takes seats at each [gate] that the request has yet to pass, in order and without waiting. It reports
-// whether the request has passed all gates and is admitted.
+// tryGates tries to admit the request without waiting, and reports whether it did. The request needs seats first at its
+// resource's [gate], and then at its class's. tryGates stops at a gate where the request would have to wait. The
+// request keeps the seats that it already has.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {

@@ -57,7 +57,7 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 // seats that one list can take.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
-	// Clamp the limit, because clients may send any number.
+	// Clamp the limit, because clients may send any number. Here maxLimit is just a convenient large bound.
 	limit := min(max(r.Limit, 0), maxLimit)
 	if keys == 0 {
 		if limit == 0 {

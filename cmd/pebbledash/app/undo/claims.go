@@ -88,9 +88,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// s.onDemand means that the plan restores this PersistentVolumeClaim only if the claim is needed. Clear the
-		// flag if the plan also restores the claim's namespace, or a workload that uses the claim. If the flag stays
-		// set, skip the claim.
+		// Skip an on-demand claim, unless the plan also restores its namespace or a workload that uses it.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -105,7 +103,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 			case !maker.Writes() || !maker.grows():
 			case s.Action == Create:
 				maker.needs = append(maker.needs, s)
-			case s.Action != Refuse || s.isBound:
+			case s.Action != Refuse || s.keepsVolume:
 			case errors.Is(s.refusal, errDiskErased) || maker.specificity == ByName:
 				maker.Risk = strings.Replace(maker.Risk, riskMaybeEmptyClaims, riskEmptyClaims, 1)
 				maker.addRisk(riskEmptyClaims)
@@ -118,9 +116,10 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims protects the PersistentVolumeClaims of the workloads that the plan updates, even if the user
-// did not select these claims. It calls guardDeletingClaim for each claim that is being deleted, unless the plan
-// already warns that the claim's data is at risk ([Step.Urgent]).
+// guardUnselectedClaims keeps the update of a workload from erasing a disk. An update can replace the workload's pods,
+// and a PersistentVolumeClaim that is being deleted survives only as long as they do. The user might not have selected
+// that claim, so guardUnselectedClaims looks for such claims in the cluster. [Plan.guardDeletingClaim] then warns the
+// user and refuses the update.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -149,7 +148,7 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 			planned := p.byRef[claim.Ref]
 			all := slices.Concat(users.makers(claim), users.workloads[claim.Ref])
 			if live.GetDeletionTimestamp() == nil || len(all) == 0 || planned != nil && planned.Urgent {
-				continue
+				continue // The claim is not endangered by the plan, or already has its warning.
 			}
 			switch p.guardDeletingClaim(ctx, claim, all); {
 			case !claim.Urgent:
@@ -197,8 +196,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim is marked for deletion, and survives only while running pods use it. Replacing these pods would let the
-	// deletion finish and erase the disk. So refuse to update any object that uses the claim.
+	// The claim survives only while running pods use it. Updating a workload, such as a Deployment, can replace its
+	// pods. The deletion would then finish and erase the disk, so refuse these updates.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
@@ -207,15 +206,12 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding changes the step so that an existing PersistentVolumeClaim keeps its current volume, because
-// Kubernetes cannot rebind a claim.
-//
-// A volume cannot shrink, so the step restores the claim's old storage request only if it exceeds the volume's
-// capacity. isGrowing is true if the claim keeps its current request, and the volume is still smaller than that
-// request.
+// keepVolumeBinding limits the update of a PersistentVolumeClaim to what Kubernetes allows: the claim cannot move to
+// another volume, and the volume cannot shrink. isGrowing is true if an expansion is under way and the step cannot undo
+// it.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
-	if s.isBound = was == "" || was == is; !s.isBound {
+	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
 		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; to go back to that "+
 			"volume, stop the workload that uses the claim, delete the claim, and try again", was)
 	}
@@ -223,8 +219,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Restore the old storage request. Kubernetes allows a request to be lowered, as long as it still exceeds the
-	// volume's capacity.
+	// The claim's old size can be restored only while the volume is still smaller than that. For example, a claim that
+	// was raised from 20Gi to 50Gi can go back if the volume has 10Gi, but not if it has 20Gi.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -126,9 +126,11 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers transfers the restored fields from the undo back to their former field managers. Otherwise the
-// next server-side apply by Helm, Flux or kubectl would conflict. Also, a later undo would assume that a person had set
-// the controllers' fields.
+// restoreFieldManagers gives the restored fields back to their former field managers.
+//
+// The undo writes under its own manager name, and so becomes the owner of these fields. If it stayed the owner, the
+// next server-side apply by Helm, Flux or kubectl would conflict. Also, the undo counts as a person's tool, so a later
+// undo would mistake the controllers' fields for a person's.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
 	// A recreated object includes the fields that controllers had set before its deletion. Collect the managedFields

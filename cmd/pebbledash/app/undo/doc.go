@@ -29,9 +29,9 @@
 //  2. An object is written only if it has not changed since the plan showed it. Changes to its status do not
 //     count.
 //  3. An object that cannot be decoded without loss is not written.
-//  4. A volume that had a claim never becomes available to a claim with a different name, even if Do is
-//     interrupted.
-//  5. An object that has not changed costs no request to kube-apiserver.
+//  4. A volume stays reserved for its former claim, even if Do is interrupted. No claim with another name can
+//     get its data.
+//  5. An object that has not changed since the target time costs no request to kube-apiserver.
 //
 // A Plan may be used by one goroutine at a time.
 package undo

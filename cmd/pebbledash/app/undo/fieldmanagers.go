@@ -37,8 +37,8 @@ type owner struct {
 // owners are the field managers of one field, or of an object.
 type owners []owner
 
-// ownersOf returns the owners listed in an object's managedFields. A field manager counts as a person if it is a tool
-// that people run, such as kubectl. extraTools adds name patterns to the built-in list of such tools.
+// ownersOf returns an object's field managers, each classed as a person or a controller. A manager stands for a person
+// if it is one of the [tools] that people run, such as kubectl. extraTools holds more name patterns for such tools.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -68,8 +68,10 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether o owns one of the toolAnnotations.
-// REQUIRES: the paths in o.subfields start at the root of the object, as they do in the result of ownersOf.
+// hasToolAnnotation reports whether the field manager o owns an annotation that marks it as kubectl or Helm (see
+// [toolAnnotations]).
+//
+// REQUIRES: o comes from ownersOf, and was not narrowed to one field by owners.at or owners.field.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.subfields.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
@@ -109,8 +111,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the field managers' names, separated by commas. If wantTools is set, it lists only tools that act for a
-// person, such as kubectl. Otherwise it lists only controllers.
+// names returns the comma-separated names of one class of field managers: people's tools if wantTools is set, and
+// otherwise controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -121,16 +123,12 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. It
-// returns true in any of these cases:
-//
-//   - A field manager owns one of the toolAnnotations.
-//   - A person manages a field outside metadata and status.
-//   - A person manages a field in metadata or status, and no field outside those two has a manager.
-//   - The object has no field managers.
+// isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. An
+// object also counts as declared if it has no field managers, or if one of them owns one of the [toolAnnotations].
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Leave out the field managers of metadata and status. Otherwise a controller's object would count as written by a
-	// person as soon as someone added a label to it.
+	// Judge by the managers of the object's content, such as its spec. A person who only adds a label to a controller's
+	// object is not its author. Metadata and status decide only if the content has no manager, as in a ConfigMap with
+	// nothing but labels.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -140,12 +138,11 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's field manager from entries, an object's managedFields. Each field that the undo
-// owned gets new owners:
+// transferFields removes the undo's field manager from entries, an object's managedFields, and gives its fields back.
 //
-//   - If the preferred list has owners of the field, the first of them gets the field.
-//   - Otherwise all of the field's owners in the fallback list get it.
-//   - If neither list has an owner, the field stays unowned. This happens to defaulted fields, for example.
+// preferred holds the controllers' entries from just before the object was deleted. The first of them that owned a
+// field becomes its only owner. The other fields go to all their owners in fallback, the entries at the target time. A
+// field in neither list, such as a defaulted one, stays unowned.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

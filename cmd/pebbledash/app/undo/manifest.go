@@ -29,12 +29,11 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation prepares the manifest m for recreating a deleted object. It restores the finalizers and the
-// [assignedFields] from the object's old version, except those that the control plane or a controller had set.
+// forCreation prepares the manifest m for recreating a deleted object. It adds the old version's finalizers, except
+// those of controllers. It also adds the [assignedFields] that were set explicitly, such as a hand-picked clusterIP.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Restore a field such as nodeName or clusterIP only if managedFields shows that a client chose its value:
-	//   - A pod's field is restored if one of its managers is a tool that people run, such as kubectl.
-	//   - A Service's field is restored if it has any manager. Values that the control plane assigns have none.
+	// A Service's field was set explicitly if it has any field manager, because assigned values have none. A pod's node
+	// could also have been chosen by a controller, so there the manager must be a person's tool.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -67,8 +66,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the live pod's volume mounts, because mounts are immutable. The mounts in oldManifest and newManifest differ
-	// from the live ones: they lack the mount of the service account token.
+	// The manifests omit the mount of the service account token, so applying them can drop that mount. kube-apiserver
+	// would refuse the update, because a pod's mounts are immutable. Put the live mounts back.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

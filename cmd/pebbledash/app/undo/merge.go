@@ -67,11 +67,11 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose returns the version of a whole field that the undo should write. Normally that is the old version. If the
-// field managers that last changed the field are all controllers, choose keeps the current version.
+// choose picks the old or the current value of a field, without merging their parts. It picks the old value, unless
+// only controllers changed the field.
 func (m *merger) choose(path string, was, is field) field {
-	// Find the field managers that last changed the field. Use the field's current owners if it has any. If the field
-	// was removed, use its former owners, because Kubernetes does not record which manager removed a field.
+	// The field's current owners are the managers that last changed it. A removed field has none, and Kubernetes does
+	// not record which manager removed it. The best guess is then its former owners.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -102,8 +102,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 // mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
 // duplicate items.
 //
-// Items are matched either by key fields, such as a container's name, or by value. sampleItem shows which method the
-// list uses. It is the path element of any one item in managedFields.
+// sampleItem is the ID of any one item in managedFields, and shows how to match the items. For example, [name="web"]
+// means that they are matched by name. An ID without key fields means that they are matched by value.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)

@@ -29,8 +29,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's earlier values, oldest first. They begin at the undo's target time, and exclude
-	// Change.Last. The field is set only for PersistentVolumes.
+	// Between holds the stored values from the undo's target time up to, but not including, Last. It is set only for
+	// PersistentVolumes, to detect whether a volume has served another claim or disk meanwhile.
 	Between [][]byte
 }
 
@@ -56,11 +56,9 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps a deleted object's old UID to the object's owner references. It is used to find the indirect
-	// owners of a PersistentVolumeClaim.
-	//
-	// The map holds only objects that the undo leaves to their controllers (action [Follow]). It omits Pods and
-	// run-once objects such as Jobs, because a claim of such an object is meant to be deleted with the object.
+	// ownersByUID helps to find the restored object that would create a new, empty PersistentVolumeClaim. For example,
+	// a restored database resource creates an instance resource, which creates the claim. The map holds the middle of
+	// such chains: the owner references of deleted [Follow] objects, by their old UID.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -89,8 +87,8 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has no relevant steps. A [Follow] step, which leaves an object to its controller, is
-// relevant only if the user selected the object by resource or by name. All other steps are relevant.
+// IsEmpty reports whether the plan has nothing to show the user. It ignores the objects that are left to their
+// controllers ([Follow]), unless the user selected them by resource or by name.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
@@ -107,6 +105,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
+	// Do not trace a PersistentVolumeClaim through a Pod or a run-once object such as a Job. Their claims are meant to
+	// be deleted with them.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -162,11 +162,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Set s.newest to the newest stored version (c.Last). If that version cannot be compared with the old version
-	// (c.Was), use the old version instead.
-	//
-	// Two versions can be compared if they have the same API version, and if the decoder drops the same fields from
-	// both (see [objects.Losses]).
+	// The undo compares the old and the newest value field by field. That is misleading if their API versions differ,
+	// or if decoding drops different unknown fields from them (see [objects.Losses]). In those cases the old value
+	// stands in for the newest.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -193,11 +191,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules decides whether to skip step s. The second argument is the object's current state, or nil if the object
-// was deleted.
-//
-// A step is skipped if a rule excludes its object (see ruleFor), or if a controller wrote the object (see
-// [owners.isDeclared]). The user can override most skips by selecting the object more precisely, for example by name.
+// applyRules skips step s if a [rule] excludes its object, or if a controller rather than a person wrote the object.
+// Naming the object on the command line overrides most skips. The second argument is the object's current state, or nil
+// if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -242,8 +238,8 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// Keep the current values of the fields that controllers own, unless the user selected the object by name. For a
-	// Node, always keep them, because many controllers store state in Nodes.
+	// Fields that controllers own normally keep their current values. A user who names an object gets all of it back.
+	// Nodes are never restored whole, because many controllers store state in them.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
@@ -255,8 +251,9 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A person has scaled the workload to 0. In this state spec.replicas has no field manager, and any autoscaler
-		// is disabled. So no controller owns the field, and the old replica count can be restored.
+		// A person has scaled the workload to 0, and spec.replicas has no field manager now. The merge may have
+		// credited the change to the former owner, an autoscaler, and kept the 0. But scaling to 0 disables an
+		// autoscaler, so restore the old count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

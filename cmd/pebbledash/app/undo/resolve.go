@@ -60,8 +60,7 @@ func (p *Plan) writeSteps() []*Step {
 	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
 }
 
-// finish marks the risky steps, skips unneeded steps, and sorts the plan. A step is unneeded if Step.onDemand is set
-// and no other step depends on it. For example, the plan does not create a namespace that would stay empty.
+// finish adds warnings about irreversible effects, skips the steps that proved unnecessary, and sorts the plan.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
 		s.addRisk(riskOf(s.Before, s.After))
@@ -69,6 +68,8 @@ func (p *Plan) finish() {
 			need.onDemand = false
 		}
 	}
+	// Some objects are restored only for the sake of others. Skip them if no step needs them, as with a namespace that
+	// would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
 			s.skip(Leave, undeclaredReason(p.owners(s.old)))
@@ -205,8 +206,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An earlier undo recreated the namespace, but was interrupted before it restored this PersistentVolumeClaim.
-		// Restore the claim now, even if no other step needs it.
+		// An on-demand PersistentVolumeClaim is restored along with its namespace. Here an earlier undo recreated the
+		// namespace, but was interrupted before it got to the claim. Finish its work.
 		s.onDemand = false
 	}
 }

@@ -72,11 +72,11 @@ type Step struct {
 	// reserves is true if this step reserves a PersistentVolume for a PersistentVolumeClaim that the undo recreates.
 	// The step does so by setting the volume's claimRef.
 	reserves bool
-	// isBound is set if an existing PersistentVolumeClaim does not need to be rebound. Either the version to restore
-	// (Step.old) names no volume, or it names the volume that the claim uses now.
-	isBound bool
-	// refusal is the error that was passed to Step.refuse. NB: it can be nil even if Action is Refuse, because
-	// Step.skip sets Action without recording an error.
+	// keepsVolume is set if restoring an existing PersistentVolumeClaim would leave it on its current volume. The old
+	// version names either that volume or none.
+	keepsVolume bool
+	// refusal is the error for which the step was refused. NB: it is nil if the step was refused with only a text, by
+	// skip(Refuse, reason).
 	refusal error
 	failed  bool
 }

@@ -72,8 +72,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Check that the claim is still missing. Another client may have just restored the claim and bound the volume to
-	// it. Reserving the volume would break that binding. This check must follow the read of the volume.
+	// Another client may have just restored the claim and bound the volume to it. Reserving the volume would break that
+	// binding, so check that the claim is still missing. Check after reading the volume: a binding after that read
+	// changes the volume, which makes our write fail.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
@@ -110,8 +111,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check verifies that a volume still holds the claim's data, and returns the volume's newest version. liveVolume is nil
-// if the volume was deleted.
+// check returns a PersistentVolume's newest version, or an error if the disk behind it might no longer hold the claim's
+// data. For example, the disk may have been erased or given to another claim. liveVolume is nil if the PersistentVolume
+// object was deleted; the disk can outlive it.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -165,8 +167,8 @@ func (s *Step) reserve(claim Ref) {
 	}
 }
 
-// rebindSurvivingClaim handles a recreated volume whose claim still exists. It adds the claim's UID to the volume's
-// spec.claimRef. Without the UID, Kubernetes would not bind the volume to a claim that has been bound before.
+// rebindSurvivingClaim reconnects a recreated volume to its old claim, if that claim still exists. The claim has been
+// bound before, so Kubernetes binds it again only if the volume's spec.claimRef has the claim's UID.
 func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	ref := claimOf(s.After)
 	if ref == (Ref{}) {
@@ -187,8 +189,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives guards the creation of a volume whose claimRef contains a claim's UID. It returns errChanged if
-// that claim is gone or being deleted, because Kubernetes would then reclaim the volume and might erase its disk.
+// checkClaimSurvives runs just before a volume is recreated for an existing claim. It returns errChanged if the claim
+// is now gone or being deleted. Kubernetes would treat the volume as released, and might erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
