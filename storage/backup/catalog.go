@@ -128,8 +128,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge all restorable ranges (spans) that s overlaps. A [Segment] can overlap several spans: a backup with a
-		// revision inside the segment is visited first, and may have started a new span.
+		// Merge the spans that s touches. Steps are sorted by their last revision, so there can be several. For
+		// example, backups at revisions 10 and 20 start two spans. A segment with revisions 11 to 25 then joins them.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -160,8 +160,7 @@ type Hole struct {
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment
-	// Bridged is true if the same [Line] has a backup with a revision above Hole.From. Restores are possible again from
-	// that backup on.
+	// Bridged is true if a later backup of the [Line] ends the hole. Restores are possible again from that backup on.
 	Bridged bool
 }
 
@@ -174,8 +173,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Look for a hole only among the segments that end before the next backup's revision. Prune removes the
-		// segments that precede a backup. So a gap before a segment that reaches the backup may be intentional.
+		// Ignore the segments that reach the next backup's revision. Prune may have kept them and removed all earlier
+		// segments. Such a gap is deliberate, and is not a hole.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -30,8 +30,9 @@ import (
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// A kept version was written at or before revision After and still exists (see ChangesHead.Gap). A delta is the
-// difference from the main revision of the previous 'k' or 'v' record.
+// 'k' records occur only if a compaction has removed some of the changes (see ChangesHead.Gap). They list the older
+// versions that still exist, and a restore deletes the rest. RevokedTTL marks a lease that no longer exists. A delta is
+// the difference from the main revision of the previous 'k' or 'v' record.
 //
 // Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
 // protocol, and should not be changed.
@@ -58,8 +59,8 @@ type ChangesHead struct {
 	// Gap is true if a compaction has removed some of the changes, so deletions may be missing from the set. Such a set
 	// can restore only its last revision, To.
 	//
-	// To make up for the missing deletions, the set also lists which versions up to After still exist. A restore drops
-	// every version up to After that is not listed.
+	// To make up for the missing deletions, the set lists the versions that predate it and still exist. A restore
+	// deletes all the other old versions.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
 	// does not know which leases changed.
@@ -138,8 +139,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the version at revision rev still exists, so that a restore keeps it. The version must predate
-// the change set: rev is at or below ChangesHead.After. Only change sets with [ChangesHead.Gap] have such records.
+// AddKept records that the version at rev predates the change set and still exists. It is used only if
+// [ChangesHead.Gap] is set. A restore then deletes every old version that was not recorded in this way.
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {

@@ -74,8 +74,8 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the revision of the next kept version. A kept version is older than the change set, and a restore
-// must not drop it (see [ChangesWriter.AddKept]). ok is false if there are no more kept versions.
+// NextKept returns the revision of the next old version that has survived compaction. If [ChangesHead.Gap] is set, a
+// restore keeps these versions, and deletes all others that predate the change set. ok is false at the end of the list.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

@@ -31,8 +31,8 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each object in files/ to its size.
 	stored map[string]int64
-	// generations maps the checksum of each file of the previous backup to its [File.Generation], which is part of the
-	// file's name in a bucket.
+	// generations lets the new backup reuse the previous backup's files, under their existing names. It maps a file's
+	// checksum to the suffix of its name (see [File.Generation]).
 	generations map[Sum]string
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -63,12 +63,12 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the [File.Generation] of f, a suffix of the file's name in a bucket. Prune uses this suffix to
-// recognize recent files.
+// generationOf returns the suffix for f's name in a bucket. The suffix is a backup ID, and keeps Prune from deleting
+// the files of a backup in progress (see [File.Generation]).
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// The repository is a directory, so its file names need no generation suffix. A suffix would also keep older
+		// In a directory, locks never expire, so the lock alone keeps Prune away. A suffix would also keep older
 		// releases from reading the repository.
 		return ""
 	case ok:
@@ -76,21 +76,22 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// Use the ID of the newest backup as the generation of a new file. [Repository.Prune] keeps files that have this
-	// generation in their names, even if no manifest lists them yet.
+	// No manifest lists the new file yet, so it looks unused. Name it after the last finished backup, because
+	// [Repository.Prune] spares files with that ID.
 	return c.Previous.ID
 }
 
 // Close releases the lock.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// Newest returns the newest backup whose manifest is intact, or nil.
-//
-// If the repository is in a bucket and a listed manifest is missing, Newest fails. Falling back to an older
-// backup would be unsafe: a stalled Prune that has lost its lock may still remove the older backup's files.
+// Newest returns the newest backup whose manifest is intact, or nil. In a bucket, it fails if a manifest is listed but
+// cannot be found.
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
+		// A new backup reuses the files of the backup that is returned here. In a bucket, a Prune may still be running
+		// after its lock has expired. It spares the newest backup, but might delete an older one. So do not fall back
+		// to an older backup if a manifest is missing.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -243,21 +244,21 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	if err := c.write(ctx, manifestName(m.ID), content); err != nil || c.lock.Err() == nil {
 		return c.writeError(err)
 	}
-	return c.checkUnlocked(ctx, m)
+	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkUnlocked returns an error if a Prune has removed one of the backup's files, or could still remove one. It is
-// called if the backup's lock expired while the manifest m was being written. A Prune may then have started without
-// seeing m.
-func (c *Creation) checkUnlocked(ctx context.Context, m *Manifest) error {
+// checkAfterLockLoss handles a lock that expired while the manifest m was being written. A Prune may have started
+// without seeing m, and would consider m's files unused. The result is an error if one of these files is gone, or is
+// still at risk.
+func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
 		return errors.Join(err, c.store.Remove(ctx, []string{manifestName(m.ID)}))
 	case err != nil:
 		return err
 	}
-	// The new backup m shares files with the backup c.Previous. Fail if another process has added a backup after
-	// c.Previous. A running Prune could keep only that newer backup, and remove c.Previous along with the shared files.
+	// m shares files with c.Previous. A running Prune is certain to spare them only if c.Previous is the newest backup
+	// that it has seen. So fail if another process has added a newer one.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

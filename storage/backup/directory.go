@@ -17,8 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Names of files and subdirectories in a repository's directory. They are part of the file format. A repository in an
-// S3 bucket does not use them.
+// These names are used only if the repository is a directory, not a bucket. They are part of the file format.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"
@@ -29,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the name prefix of the temporary file of a [Segment]. Segments are written without a lock, so such
-	// a file may still be in use. Clean therefore removes it only once it is older than segmentTempLife.
+	// segmentTemp is the name prefix of a [Segment]'s temporary file. Segment writers take no lock, so they may be
+	// running during Clean. Clean therefore spares these files until they are segmentTempLife old.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )
@@ -159,8 +158,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// An earlier Prune may have been killed after it removed manifests, but before it synced their directory. Sync
-	// now, so that a power failure cannot bring back a manifest whose files have been deleted.
+	// The removal of a manifest must be durable before its files are deleted. Otherwise a power failure could bring
+	// back the manifest without them. Sync first, in case an earlier Prune was killed before its own sync.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -195,8 +194,8 @@ func (d *directory) Clean(context.Context) error {
 			return err
 		}
 	}
-	// Sync the directories of the backup files. A killed writer may have left a file whose rename is not durable yet,
-	// and the next backup may reuse that file.
+	// A killed writer may have renamed a file into place without syncing its directory. The next backup could reuse
+	// that file, and then lose it in a power failure. So sync the directories now.
 	dirs, err := d.fs.List(d.path(filesName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -13,7 +13,8 @@
 //   - A line is one unbroken sequence of a cluster's revisions. Restoring or replacing the cluster begins a new line.
 //     Backups and segments combine only within a line. A member checks a [Mark] to confirm that its revisions continue
 //     a line.
-//   - In a bucket, a file's generation is the ID of the backup that was newest when the file was written.
+//   - A generation is a suffix of a file's name in a bucket. It keeps Prune from deleting the files of a backup in
+//     progress: see [File.Generation].
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
@@ -56,8 +57,8 @@
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
 //  3. Prune does not start while a Creation holds a lock. The new backup has no manifest yet, so its files would look
-//     unused. If Prune loses its own lock later, it still removes nothing that a new backup uses: see
-//     [Repository.Prune].
+//     unused. In a bucket, the lock of a frozen Prune can expire, and a backup can then start. Prune spares that
+//     backup's files too: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see nextSteadyTime in retention.go.
 //

@@ -128,11 +128,11 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the backup that was newest when this file was written, or firstGeneration if there was
-	// none. It is "" if the repository is a directory.
+	// Generation is a suffix of the file's name in a bucket. It is the ID of the last backup that had finished when the
+	// file was written, or firstGeneration if there was none. It is "" if the repository is a directory.
 	//
-	// In a bucket, Generation is part of the file's name. [Repository.Prune] can thus recognize the files that were
-	// written after the newest backup. It keeps them, because a backup in progress may use them.
+	// The suffix protects a backup in progress, which has no manifest yet. If B is the last finished backup, new files
+	// get the generation B. [Repository.Prune] spares them for as long as B is the newest backup.
 	Generation string `json:"generation,omitempty"`
 }
 

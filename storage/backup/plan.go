@@ -99,8 +99,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that has the newest data. Normally that Line contains the most recent backup.
-// But if that backup came from a lagging member, another Line of the same cluster can have newer data.
+// newestEnd returns the end of the [Line] that has the newest data. This is normally the line with the most recent
+// backup. But a backup from a lagging member can start a new line, whose data is older than the previous line's.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -116,8 +116,8 @@ type lineEnd struct {
 	Point
 	// plan is the [Plan] for the newest restorable revision of the [Line].
 	plan *Plan
-	// hole is the range of missing revisions that keeps lineEnd.plan from reaching the newest revision. It is nil if
-	// the plan reaches that revision.
+	// hole is set if the line's newest revision cannot be restored, because earlier changes are missing. The restore
+	// plan then stops before the hole.
 	hole *Hole
 }
 
@@ -131,15 +131,16 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e has older data than other. It returns false if they belong to different clusters.
+// isBehind reports whether e has older data than other, although its backup is more recent. That happens if the backup
+// came from a lagging member. The result is false for different clusters.
 //
 // REQUIRES: the newest backup of e's [Line] was added after the newest backup of the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone does not prove that data is older, because restoring a cluster lowers its revision. So
-	// require an earlier time too.
+	// A lower revision can also mean that the cluster was restored, and then e is the current state. So e must have an
+	// earlier time too.
 	//
-	// The exception is an Unconfirmed backup, such as one taken without a quorum. It can be recent and still hold stale
-	// data. If no changes are stored after such a backup, compare only the revisions.
+	// The time of an Unconfirmed backup proves nothing: a member without a quorum can send stale data at any time. If
+	// no segment follows such a backup, the revisions alone decide.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -176,8 +177,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 // lineAt returns a plan that restores the state at the given time or revision, using only the files of one [Line]. It
 // returns nil if these files do not cover that point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
-	// Find the last backup or segment at or before the requested time or revision. After a clock jump, a time can match
-	// several of them. In that case, choose the one that is closest in time to its successor.
+	// Find the last step (a backup or segment) at or before the requested time or revision.
 	var found *Span
 	var before int
 	var width time.Duration
@@ -190,6 +190,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 					found, before = &span, i
 				}
 			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
+				// The requested time lies between s and next. If the clock has jumped, that can be true of several
+				// pairs of steps. Choose the narrowest pair, which locates the time most precisely.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
 					found, before, width = &span, i, w.Abs()
 				}
@@ -209,21 +211,20 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for clock jumps. If consecutive backups or segments are at most minJump apart, the clock is
-// assumed not to have jumped between them.
+// minJump is the threshold for suspecting a clock jump. If the times of two consecutive backups or segments differ by
+// more, [Span.jumpsOver] looks for evidence of a jump.
 const minJump = time.Minute
 
-// jumpsOver reports whether the clock jumped forward past t between span.steps[i] and the next step. A step is a backup
-// or a segment.
+// jumpsOver reports whether the member's clock was set forward between span.steps[i] and the next step, and so skipped
+// the time t.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval between two steps (backups or segments) does not prove that the clock jumped. So also look for a
-	// third step whose time is out of order. Its time must lie inside the interval, and it must be one of these:
-	//   - a step that precedes the interval in span.steps, but has a time after t
-	//   - a step that follows the interval in span.steps, but has a time before t
+	// A long interval may be just a pause, so look for another step whose time is out of order. For example, let the
+	// interval be 10:00 to 15:00, and t be 10:07. An earlier step at 10:10 reveals a jump, and so does a later step at
+	// 10:05.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -271,9 +272,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Add a segment only if it continues from p.Revision without a gap. A segment that begins too late can be
-		// skipped, because its changes are also in an overlapping segment that begins earlier. Segments overlap if the
-		// repository has several writers.
+		// Segments overlap if the repository has several writers. Skip a segment that would leave a gap after
+		// p.Revision. The span as a whole has no gaps, so another segment has the same revisions.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

@@ -21,20 +21,19 @@ type Pruned struct {
 // Prune removes the backups that the rule does not keep, and then the files and segments that no backup needs. If it is
 // interrupted, the next Prune completes the work.
 //
-// If the process freezes, its lock on a bucket may expire. Prune may then resume while other processes are adding
-// backups. Prune cannot damage these new backups, whatever the clocks show:
-//
-//  1. Prune lists the repository before it takes the lock, and gives up if a backup was added in between. So any
-//     backup that is missing from the listing began after the listing.
-//  2. Such a backup may reuse the files of the newest listed backup. Prune keeps these files.
-//  3. All its other files were written after the newest listed backup. Prune recognizes them by the
-//     [File.Generation] in their names, and keeps them too.
-//
-// TestFrozenPrune freezes Prune before each of its requests to the store.
+// Prune never damages a backup that is added meanwhile, even if Prune freezes and its lock on a bucket expires.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
+	// If the lock expires, other processes can add backups while Prune runs. These are safe, whatever the clocks show:
+	//
+	//  1. Prune lists the repository, and then takes the lock. It gives up if a backup is running, or has finished in
+	//     between. So any new backup begins after the listing.
+	//  2. A new backup may reuse the files of the newest listed backup. Prune keeps these files.
+	//  3. The new backup's own files have a recent [File.Generation] in their names. Prune keeps them too.
+	//
+	// TestFrozenPrune freezes Prune before each of its requests to the store.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -118,11 +117,10 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// Refuse to prune if the rule might keep a backup whose manifest is unreadable. That backup may be valid, and
-		// only need another encryption key or a newer release. Its time is unknown, so pruning is safe only if both
-		// conditions hold:
-		//   - The rule only keeps the newest rule.Last backups.
-		//   - At least rule.Last readable backups are newer than the unreadable one.
+		// A backup with an unreadable manifest may be valid, and only need another encryption key or a newer release.
+		// So refuse to prune if the rule might keep it. Its ID gives its place in the order, but not the age that the
+		// time-based rules need. Pruning is thus safe only if Last is the sole rule, and that many readable backups are
+		// newer.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)

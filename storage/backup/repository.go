@@ -199,8 +199,9 @@ func (r *Repository) initialize(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository for the given purpose. It returns ErrInUse if a conflicting lock is held. In a directory, a
-// lock for reading (ToRead) keeps [Repository.Prune] from running. In an S3 bucket, such a lock has no effect.
+// Lock locks the repository, or returns ErrInUse if another lock conflicts (see [LockPurpose]).
+//
+// NB: in a bucket, a ToRead lock has no effect, so [Repository.Prune] can delete a backup that is being read.
 func (r *Repository) Lock(ctx context.Context, use LockPurpose) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {

@@ -140,8 +140,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Identify the leases and users by their checksums, and name no segments. Two restores can reach the same state
-	// from different segments, and Source must return the same string for both.
+	// Two restores can reach the same state from different segments, and must return the same string. So describe the
+	// state by checksums of its leases and users, not by the names of the segments.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -171,8 +171,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Clear the fallback leases, which stand in for leases that are missing from rs.leases.live. Incremental
-		// backups are applied in full and in order, so they need no fallback from earlier change sets.
+		// Fallback leases make up for lease changes that a restore misses (see leaseSet.fallback). Incremental backups
+		// are applied whole and in order, so the fallbacks from the previous one are no longer needed.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -226,8 +226,9 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set continues the restored state: its checksum for from.Revision must equal from.Sum. The
-	// revision number is not enough, because a cluster that was restored or replaced may reuse it (see [Mark]).
+	// A cluster that was restored or replaced reuses revision numbers (see [Mark]). So check that the change set and
+	// the restored state agree on the checksum of from.Revision. If the change set starts right after that revision,
+	// its head has the checksum. Otherwise it contains the revision, and the checksum is computed below.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -12,14 +12,14 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases that appeared in a change set or were removed from leaseSet.live. It is cleared before
-	// each incremental backup is applied.
+	// fallback supplies the lease of a restored key if leaseSet.live lacks it. It collects the leases that change sets
+	// mention or remove, and is cleared before each incremental backup.
 	//
-	// The restore uses this map if a key's lease is missing from leaseSet.live. A lease can be missing in three cases:
+	// A key's lease can be missing from leaseSet.live in three cases:
 	//   - The restore stops in the middle of a [Segment].
 	//   - The lease was revoked while the member was producing the last change set.
-	//   - The segment that granted the lease was sorted before its predecessor, so the restore skipped it. Differing
-	//     clocks can cause this, because segments that end at the same revision are sorted by time.
+	//   - The restore skipped the segment that granted the lease. A grant adds no revision, so only the segment's time
+	//     gives its order, and clocks can differ (see [ChangesHead.OrderedAfter]).
 	fallback map[int64]mvcc.Lease
 }
 

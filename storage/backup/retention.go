@@ -14,20 +14,18 @@ type Retention struct {
 	// Within is the length of the period in which every point in time must stay restorable. The period ends at the
 	// newest backup.
 	Within time.Duration
-	// Hourly is the number of hourly backups to keep. Prune keeps the last backup of each recent hour, and does not
-	// count hours without a backup. Daily and Weekly do the same for days and weeks.
+	// Hourly is the number of hours for which Prune keeps one backup, the last of the hour. It takes the most recent
+	// hours that have a backup. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
 // minInterval is the shortest time that nextSteadyTime expects between two unscheduled backups.
 const minInterval = time.Hour
 
-// nextSteadyTime returns Manifest.SteadyTime and Manifest.Interval for a backup that is added now.
+// nextSteadyTime returns the steady time of a backup that is added now, and the time since the previous backup.
 //
-// Steady time follows the clock, but advances by at most expectedInterval from one backup to the next. Retention
-// measures the ages of backups in steady time. So a clock jump or a long pause cannot expire all backups at once.
-//
-// If there is no backup schedule, pass 0 as expectedInterval. nextSteadyTime then estimates the interval.
+// By the wall clock, a clock jump or a long pause could expire all backups at once. So retention measures ages in
+// steady time, which advances by at most expectedInterval per backup. Pass 0 if backups follow no schedule.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -41,8 +39,8 @@ func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Dur
 	return previous.steadyTime().Add(min(interval, expectedInterval)), interval
 }
 
-// keeps returns the backups to keep, as a map by backup ID. A value of true means that the [Segment] files after the
-// backup must be kept too. False means that only the backup itself is kept.
+// keeps returns a map whose keys are the IDs of all backups to keep. A value is true if the [Segment] files after that
+// backup must be kept too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -63,23 +61,22 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Keep the newest rule.Last backups. Also keep the backups in the rule.Within period, which ends at the
-		// newest backup. A restore to the start of that period needs an earlier backup, so keep one more.
+		// Stop at the first backup that neither rule.Last nor rule.Within needs. For Within, test the age of the backup
+		// that follows m: restoring any point in the last 24 hours needs one backup that is at least 24 hours old.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Keep the last backup of each [Line], because the Line may have ended with the loss of the cluster. Do so only for
-	// backups that are at least as new as the oldest backup kept so far.
+	// Keep the last backup of each [Line]: it may be the final copy of a cluster that was lost. It expires once it is
+	// older than all the backups chosen above.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Every change since windowStart must stay restorable, even if it belongs to another [Line]. A segment can be
-		// applied only to a backup of its own Line. So if l has segments after windowStart, keep l's last backup before
-		// windowStart.
+		// Every change since the backup windowStart must stay restorable. Another [Line] may have such changes too, and
+		// they can be applied only to a backup of that line. So keep that line's last backup before windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

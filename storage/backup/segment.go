@@ -72,16 +72,15 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest stored revision of a [Line]. That revision is the end of either backup m or the
-// line's newest intact segment, whichever is later. In a tie, Tip returns m.Mark.
-//
-// m may be nil. If there is neither a backup nor a segment, Tip returns the zero [Mark].
+// Tip returns the [Mark] of the newest revision that is stored for a [Line]. It considers the line's intact segments
+// and the backup m, which may be nil. If there are none, it returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
 	}
 	segments, err := r.Segments(ctx, line)
 	for _, s := range slices.Backward(segments) {
+		// A segment counts only if it has a higher revision than the backup.
 		if s.To <= tip.Revision {
 			break
 		}
@@ -108,8 +107,9 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 
 // OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// Backups and segments that end at the same revision are sorted by time. If the member's clock is behind, the new
-	// segment could sort before its predecessor. A restore would then skip the segment and miss its lease changes.
+	// A segment can add no revision, for example if only leases have changed. Its time then decides its order. If the
+	// member's clock is behind, the segment would sort too early, and a restore would skip it. So move its time past
+	// the predecessor's.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

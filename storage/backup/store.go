@@ -38,8 +38,8 @@ type Upload interface {
 	Abort()
 }
 
-// LockPurpose is the purpose of a lock. A ToPrune lock conflicts with every other ToPrune or ToCreate lock. If the
-// repository is a directory, a ToPrune lock also conflicts with ToRead locks.
+// LockPurpose is the purpose of a lock. Pruning excludes other pruning and the creation of backups. In a directory it
+// excludes readers too. In a bucket, readers take no lock.
 type LockPurpose string
 
 // These are the purposes for which a repository can be locked. Adding a [Segment] needs no lock.
