@@ -26,9 +26,9 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// A row of tableCoverage records an interval of revisions that the history covers: every version that was replaced in
-// the interval has been copied to the history. The row's key holds Interval.From. Its value holds Interval.To and
-// Interval.Since.
+// When a revision overwrites or deletes a key, it replaces the key's old version. The history "covers" the revision
+// once it has received all such old versions. A row of tableCoverage records one [Interval] of covered revisions. The
+// row's key holds From. Its value holds To, and Since (the time of From).
 //
 // Adjacent intervals of a group are merged. A gap between two intervals means that versions were lost: the history was
 // off or had failed, or this member received a snapshot.

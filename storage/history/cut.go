@@ -14,11 +14,11 @@ import (
 )
 
 // The history normally frees space by deleting a whole slot (a ten-minute period), which is cheap. But after a burst of
-// writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a revision, and
-// deletes only the slot's versions that were overwritten or deleted by that revision or an earlier one.
+// writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a cutoff revision, and
+// drops only the versions that were already obsolete at that revision.
 
-// isLarge reports whether a [slot], ten minutes of history, is too large to delete whole. slotBytes is the slot's size.
-// maxBytes is the size limit of the history, or of one [class] of keys.
+// isLarge reports whether deleting a whole time [slot] of slotBytes would lose too much of a history that is limited to
+// maxBytes.
 func isLarge(slotBytes, maxBytes int64) bool { return slotBytes > maxBytes/4 }
 
 // cutTarget returns the size to which a [cut] shrinks a history that has grown beyond maxBytes. A cut is expensive,
@@ -40,11 +40,11 @@ type cut struct {
 // bounds returns the ranges of Pebble keys that the cut applies to. They cover the versions of class c.class in the
 // time slot c.slot.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
-	for at, p := range st.classes.pieces {
+	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
 			continue
 		}
-		lower, upper := st.pieceBounds(c.slot, at)
+		lower, upper := st.rangeBounds(c.slot, at)
 		if n := len(all); n > 0 && bytes.Equal(all[n-1].Upper, lower) {
 			all[n-1].Upper = upper
 		} else {
@@ -54,9 +54,8 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions in c.slot, a ten-minute period of the history. The deletion rewrites the remaining
-// versions, so it needs free disk space. If cut has to skip the deletion, for example for lack of space, it returns
-// false and no error.
+// cut shrinks the time slot c.slot to about c.keep bytes, by deleting its oldest versions. It returns false and no
+// error if it has to skip the deletion, for example for lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
@@ -111,8 +110,8 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history is incomplete because of c, a partial deletion of a time slot. Versions that were
-// replaced at or before rev may be missing.
+// noteCut records that the history is complete only from revTime on. Call it before the [cut] c deletes any versions.
+// rev is the cut's cutoff revision.
 //
 // REQUIRES: revTime is at or after the time of rev.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
@@ -170,8 +169,8 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// replacedBy is the revision that replaced the version, or an upper bound on that revision. For a tombstone,
-	// replacedBy is the tombstone's own revision.
+	// replacedBy is the revision at which the version became obsolete. A tombstone is obsolete at its own revision. A
+	// [cut] deletes the version once its cutoff reaches replacedBy. The value can be too high (see findReplacing).
 	replacedBy int64
 }
 
@@ -206,8 +205,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do. If the history's database fails, st.do can return while its callback still
-		// runs. findReplacing would then read the member's state after forEachRow has returned, which is not allowed.
+		// findReplacing reads the member's state, so it must finish before forEachRow returns. Keep it outside st.do,
+		// which leaves its callback running if the history's database fails.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -226,8 +225,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows returns up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at
-// which to continue, or nil if no versions remain. It sets the field replacedBy only for tombstones.
+// rows returns up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at which to
+// continue, or nil if no versions remain. The caller must call findReplacing to complete the rows.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -246,6 +245,7 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 		value := it.LazyValue()
 		row := replacedRow{key: key, size: int64(len(key) + value.Len()), rev: mvcc.Revision{Main: main, Sub: sub}}
 		if value.Len() == 0 {
+			// A tombstone is obsolete at its own revision, so it needs no lookup.
 			row.replacedBy = main
 		}
 		rows = append(rows, row)
@@ -253,8 +253,7 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 	return rows, nil, it.Error()
 }
 
-// findReplacing sets each row's replacedBy to the revision that replaced the row's version. If the exact revision
-// cannot be found, it uses an upper bound. prev is the row that precedes rows[0].
+// findReplacing fills in the replacedBy field of each row. prev is the last row of the previous batch.
 func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
@@ -271,11 +270,11 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 		switch {
 		case row.replacedBy > 0:
 		case bytes.Equal(key, before):
+			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look in the MVCC stores for the version that replaced this row. If that version has also moved to the
-			// history, the lookup finds a later one. That is harmless, because replacedBy only needs to be an upper
-			// bound.
+			// Look up the key's next version in the member's state. If that version has already moved to the history,
+			// the result is too high. That is harmless: a cut only keeps the row longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -303,8 +302,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Clocks can go back, so an earlier revision may have a later time than last.Time. So start the scan earlier,
-		// at last.Time minus [slack].
+		// If a clock was set back, a revision below rev can have the latest time. To find it, scan all revisions from
+		// the [slack] period that leads up to rev.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -328,8 +327,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the space that versions take. Each version's bytes count toward the revision that replaced
-// the version. The bucket width doubles when there are more than maxBuckets buckets.
+// sizes is a histogram of the bytes that become obsolete at each revision. Each bucket is a range of revisions. The
+// bucket width doubles when there are more than maxBuckets buckets.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total is the size of all versions. Unlike the histogram, it includes the versions whose replacing revision is
@@ -359,9 +358,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns a cutoff revision. Deleting the versions that were replaced at or before the cutoff frees at
-// least the given fraction of the bytes. cutRevision returns 0 if no known revision frees enough, or if no version
-// would remain.
+// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes, rounded up to the end of a
+// bucket. It returns 0 if no known revision frees enough, or if no version would remain.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

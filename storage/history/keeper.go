@@ -27,8 +27,8 @@ type keeper struct {
 	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
 	// replaced at a revision in (from, to].
 	from, to int64
-	// covered lists the revision intervals that the history already covers. A revision is covered once the versions
-	// that it overwrote or deleted have been copied to the history.
+	// covered is the result of [Store.Covered] at the start of the round. The keeper uses it to avoid copying a version
+	// twice.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
@@ -42,7 +42,8 @@ type keeper struct {
 	// nowSlot is the ten-minute [slot] during which BeginRound was called.
 	nowSlot slot
 	run     runWriter
-	piece   int
+	// rangeHint speeds up classes.classOf, by remembering the key range of the previous key.
+	rangeHint int
 }
 
 // BeginRound implements mvcc.Keeper.
@@ -65,17 +66,17 @@ func (k *keeper) BeginRound(from, to int64) {
 // versions).
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. It limits the bytes that [mvcc.Store.Scrub] passes to the history in one round,
-// so that the history can be trimmed between rounds.
+// MaxRoundBytes implements mvcc.Keeper. The size limit is checked between the rounds of [mvcc.Store.Scrub], so a large
+// round would take the history far beyond that limit.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It limits each batch of compacted versions to one ten-minute [slot].
+// BatchEnd implements mvcc.Keeper. The batch that starts at rev ends with the last revision of the same ten-minute
+// [slot].
 //
-// The history is sorted by slot and then by key, but a batch is sorted only by key. So a batch that spanned two slots
-// would be out of order.
+// Each slot is written to its own tables, in key order. A batch arrives in key order too, so it must not mix slots.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -87,8 +88,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			// The group has no revision timestamps, because it has had no write since the cluster began to record them.
 			// This can happen after a restore.
 			//
-			// Store the batch in the current ten-minute [slot], although its versions may be older. ReadSince still
-			// finds the versions, because it reads all slots from the requested time onward.
+			// The versions' times are unknown, so file them under the current time. Too late a time is safe, because
+			// ReadSince reads everything from the requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -114,7 +115,7 @@ func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSl
 // Wants implements mvcc.Keeper.
 func (k *keeper) Wants(key []byte, by int64) bool {
 	// Skip versions that the history already has. After a crash, the scrub may visit such versions a second time.
-	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.piece), key) && !contains(k.covered, by)
+	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.rangeHint), key) && !contains(k.covered, by)
 }
 
 // Keep implements mvcc.Keeper.

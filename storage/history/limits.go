@@ -31,9 +31,9 @@ type class struct {
 	Limits
 }
 
-// piece is a range of keys that belong to the same [class], and so share the same limits. It ends where the next piece
-// starts.
-type piece struct {
+// keyRange is a range of keys with the same limits, such as all keys under /registry/pods/. It ends where the next
+// keyRange starts.
+type keyRange struct {
 	start string
 	class int
 }
@@ -43,8 +43,8 @@ type classes struct {
 	prefix route.Prefix
 	all    []class
 	byName map[string]int
-	// pieces divides the key space into sorted ranges. All keys in a range have the same limits.
-	pieces []piece
+	// ranges divides the key space into sorted ranges. All keys in a range have the same limits.
+	ranges []keyRange
 }
 
 // maxBytes returns the limit on the history's total size on disk. This is Config.Limits.MaxBytes or, if that is 0, the
@@ -71,26 +71,25 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside any Kubernetes resource use the limits of the pseudo-resource [Other]. If Other has no limits of its
-	// own, the lookup yields 0, the index of the default limits.
+	// other is the [class] of the keys outside any Kubernetes resource. If [Other] has no limits of its own, it is
+	// missing from the map. The result is then class 0, which has the default limits.
 	other := c.byName[Other]
-	c.pieces = []piece{{"", other}, {root, 0}, {prefixEnd(root), other}}
+	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
 		if name != Other {
 			start := root + name + "/"
-			c.pieces = append(c.pieces, piece{start, i}, piece{prefixEnd(start), 0})
+			c.ranges = append(c.ranges, keyRange{start, i}, keyRange{prefixEnd(start), 0})
 		}
 	}
-	slices.SortStableFunc(c.pieces, func(a, b piece) int { return cmp.Compare(a.start, b.start) })
-	// Remove duplicate starts. Each resource adds two pieces: one at its first key, and one with the default limits at
-	// its end. If another resource begins at exactly that end, drop the piece with the default limits.
-	for i := 0; i+1 < len(c.pieces); {
-		if c.pieces[i].start != c.pieces[i+1].start {
+	slices.SortStableFunc(c.ranges, func(a, b keyRange) int { return cmp.Compare(a.start, b.start) })
+	// Make sure that no range is empty. If two ranges start at the same key, drop the one with the default limits.
+	for i := 0; i+1 < len(c.ranges); {
+		if c.ranges[i].start != c.ranges[i+1].start {
 			i++
-		} else if c.pieces[i].class != 0 {
-			c.pieces = slices.Delete(c.pieces, i+1, i+2)
+		} else if c.ranges[i].class != 0 {
+			c.ranges = slices.Delete(c.ranges, i+1, i+2)
 		} else {
-			c.pieces = slices.Delete(c.pieces, i, i+1)
+			c.ranges = slices.Delete(c.ranges, i, i+1)
 		}
 	}
 	return c
@@ -110,13 +109,13 @@ func (c *classes) resource(key []byte) []byte {
 
 // classOf returns the index of the [class] whose limits apply to key.
 //
-// *hint remembers the previous key's range, as an index into c.pieces. The hint avoids a search if consecutive keys lie
+// *hint remembers the previous key's range, as an index into c.ranges. The hint avoids a search if consecutive keys lie
 // in the same range.
 func (c *classes) classOf(key []byte, hint *int) int {
-	if string(key) < c.pieces[*hint].start || *hint+1 < len(c.pieces) && string(key) >= c.pieces[*hint+1].start {
-		*hint = c.pieceOf(key)
+	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
+		*hint = c.rangeOf(key)
 	}
-	return c.pieces[*hint].class
+	return c.ranges[*hint].class
 }
 
 // keeps reports whether the history keeps the versions of key, which belongs to the given [class].
@@ -124,9 +123,9 @@ func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }
 
-// pieceOf returns the index in c.pieces of the key range that contains key.
-func (c *classes) pieceOf(key []byte) int {
-	i, found := slices.BinarySearchFunc(c.pieces, key, func(p piece, key []byte) int {
+// rangeOf returns the index in c.ranges of the key range that contains key.
+func (c *classes) rangeOf(key []byte) int {
+	i, found := slices.BinarySearchFunc(c.ranges, key, func(p keyRange, key []byte) int {
 		return strings.Compare(p.start, string(key))
 	})
 	if !found {
@@ -148,8 +147,8 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 // limits.
 func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
-	for i := c.pieceOf(span.Key); i < len(c.pieces); i++ {
-		p := c.pieces[i]
+	for i := c.rangeOf(span.Key); i < len(c.ranges); i++ {
+		p := c.ranges[i]
 		if len(in) > 0 && span.End != nil && p.start >= string(span.End) {
 			break
 		}

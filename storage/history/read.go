@@ -56,8 +56,8 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(st.forgotten[c.name], c.Limits)
 	}
-	// An earlier configuration may have given a resource its own retention or size limit. The versions that were
-	// deleted under that limit are still missing.
+	// Also consider the resources that once had limits of their own. The versions that were deleted under those limits
+	// are still missing.
 	for name, t := range st.forgotten {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)
@@ -74,7 +74,7 @@ func (st *Store) KeepsAny(span mvcc.Span) bool {
 // Horizon returns the time from which the history keeps the changes of a key. If the history is turned off for that
 // key, Horizon returns [Latest], a time in the far future.
 func (st *Store) Horizon(key []byte) time.Time {
-	c := st.classes.all[st.classes.pieces[st.classes.pieceOf(key)].class]
+	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
 	if !c.keeps() {
 		return Latest
 	}
@@ -111,8 +111,8 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is subtracted from the start time of ReadSince, to allow for clock skew. If a sequencer's clock is behind,
-// versions are stored in an earlier [slot] than they should be.
+// slack allows for clock skew. If a sequencer's clock is behind, versions are filed under too early a time. ReadSince
+// starts this much earlier, so that it does not miss them.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may

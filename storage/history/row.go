@@ -43,8 +43,7 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the Pebble key to seek to for the given key's versions in the ten-minute period s. The result
-// sorts immediately before these versions.
+// versionsKey returns the position in the database just before key's versions in slot s.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

@@ -24,9 +24,10 @@ type runWriter struct {
 	history *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class is the index of the last added key's [class].
-	// piece caches the index of the key range that contains the last added key (see classes.classOf).
-	class, piece int
+	// class identifies the limits of the keys in the open table. It is an index into classes.all.
+	class int
+	// rangeHint speeds up classes.classOf, by remembering the key range of the last added key.
+	rangeHint int
 	// resource is the Kubernetes resource of the last added key.
 	resource []byte
 	// resourceUsage points to the usage counters of runWriter.resource.
@@ -73,7 +74,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 		}
 	}
 	isNew := len(w.slots) == 0 || w.slots[len(w.slots)-1] != s
-	if class := w.history.classes.classOf(key, &w.piece); w.table == nil || class != w.class || isNew {
+	if class := w.history.classes.classOf(key, &w.rangeHint); w.table == nil || class != w.class || isNew {
 		w.class = class
 		if err := w.next(); err != nil {
 			return err

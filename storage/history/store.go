@@ -35,8 +35,8 @@ type Config struct {
 	// Closed returns the revision up to which the member has applied every change. If Closed is nil, all revisions
 	// count as applied.
 	//
-	// After a crash, the history can hold newer revisions, whose times are unknown until the raft log is replayed.
-	// Trimming must wait for these times before it deletes part of their time slot (see [cut]).
+	// After a crash, the history can be ahead of this revision until the raft log is replayed. Trimming waits for
+	// Closed to catch up if it needs the times of the missing revisions (see [errBehind]).
 	Closed func() int64
 }
 
@@ -81,9 +81,8 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds, for each group, the revision intervals that are in the history (see coverage.go). Every version
-	// that was replaced in such an interval has been copied here. Trimming may have deleted some of the copies since
-	// (see Store.forgotten).
+	// covered holds the result of [Store.Covered] for each group. Trimming does not change it, but updates
+	// Store.forgotten.
 	covered intervals
 	// forgotten maps the name of each [class] of keys to a cutoff time. Trimming may have deleted the class's versions
 	// from before that time (see trim.go). The map includes classes that no longer exist.
@@ -162,7 +161,7 @@ func open(cfg Config) (*Store, error) {
 		if err := st.load(); err != nil {
 			return err
 		}
-		return errors.Join(st.changeLimits(), cfg.FS.MkdirAll(st.incoming(), 0o700))
+		return errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700))
 	})
 	if err != nil {
 		return nil, errors.Join(err, st.Close())
@@ -204,8 +203,9 @@ func (st *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that the member's state is behind the history. The times of the history's newest revisions
-// are unknown until the member has replayed its log.
+// errBehind means that trimming must wait until the member has replayed its raft log. A crash can lose the state's
+// newest revisions while the history keeps them. A [cut] needs the times of these revisions, and only the state has
+// them.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
@@ -265,8 +265,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns, in order, the revision intervals that the history covers for group g. An interval is covered if
-// all versions that were replaced in it were copied to the history. Some of those versions may have been trimmed since.
+// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. It received
+// every version that these revisions overwrote or deleted. Trimming may have removed some of them since.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -17,8 +17,8 @@ import (
 //   - 0 means that no version is missing.
 //   - [Latest], a time in the far future, means that the history is turned off for the class.
 //
-// A resource with its own limits is a class of its own. Its row stays if the operator removes those limits, because the
-// operator may set them again.
+// A resource with its own limits is a class of its own. Its row stays if the operator removes those limits. Without the
+// row, the resource's history would look complete where versions have been deleted.
 
 // retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
@@ -48,9 +48,9 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// changeLimits records in tableForgotten how far back the history is complete under the configured limits. These limits
-// may have changed since the history was last opened.
-func (st *Store) changeLimits() error {
+// updateForgotten adapts tableForgotten to the current configuration, which may have changed since the last Open. For
+// example, if the history has just been turned on for a resource, it is complete only from now on.
+func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
@@ -117,18 +117,17 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim deletes old versions from the history, one ten-minute [slot] at a time. If deleting part of a large slot is
-// enough, trim stops and returns that part as a [cut] for the caller to delete.
+// trim enforces the age and size limits, by deleting whole ten-minute slots. If only part of a large [slot] has to go,
+// trim stops and returns that part as a [cut] for the caller to delete.
 //
-// The caller sets skipCut after a cut has failed. trim then deletes the first such slot whole, and continues.
+// If the cut fails, the caller calls trim again with skipCut set. trim then deletes that slot whole.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := st.cfg.Clock.Now()
-	// Each element of st.classes.all is a set of keys with the same retention limits. firstKept[i] is the oldest
-	// ten-minute period to keep for set i.
+	// firstKept holds the oldest time slot to keep for each [class], a set of keys with the same limits.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
 		// By default, keep nothing: the first slot to keep lies after the newest one.
@@ -182,22 +181,21 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten applies the size limit maxBytes to one [class] of keys. It advances firstKept[class], the oldest time slot to
-// keep, until the remaining versions fit. If deleting part of a large slot is enough, shorten keeps that slot and
-// returns the part to delete as a [cut].
+// shorten chooses the old time slots to drop so that one [class] of keys fits in maxBytes. It deletes nothing, but
+// advances firstKept[class] past these slots. If only part of a large slot has to go, it returns that part as a [cut].
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
-		for at, p := range st.classes.pieces {
+		for at, p := range st.classes.ranges {
 			if p.class != class {
 				continue
 			}
-			piece, err := st.db.EstimateDiskUsage(st.pieceBounds(slots[i], at))
+			size, err := st.db.EstimateDiskUsage(st.rangeBounds(slots[i], at))
 			if err != nil {
 				return nil, err
 			}
-			n += int64(piece)
+			n += int64(size)
 		}
 		if n > left {
 			if keep := left - (maxBytes - cutTarget(maxBytes)); isLarge(n, maxBytes) && keep > 0 {
@@ -212,34 +210,34 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 	return nil, nil
 }
 
-// pieceBounds returns the Pebble key range for one [piece] within the time slot s. A piece is a range of user keys.
-func (st *Store) pieceBounds(s slot, piece int) (lower, upper []byte) {
-	lower = s.versionsKey(nil, []byte(st.classes.pieces[piece].start))
-	if piece+1 < len(st.classes.pieces) {
-		return lower, s.versionsKey(nil, []byte(st.classes.pieces[piece+1].start))
+// rangeBounds returns the Pebble bounds of the versions in time slot s whose user keys lie in st.classes.ranges[at].
+func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
+	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
+	if at+1 < len(st.classes.ranges) {
+		return lower, s.versionsKey(nil, []byte(st.classes.ranges[at+1].start))
 	}
 	_, upper = s.bounds()
 	return lower, upper
 }
 
-// forget deletes the expired versions in the given time slots. For the keys of [class] i, every slot before
-// firstKept[i] has expired.
+// forget deletes the expired versions in the given time slots. firstKept has one element for each [class] of keys: its
+// oldest unexpired slot.
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		// Delete the expired key ranges of this time slot. Merge adjacent ranges into one deletion.
-		for from := 0; from < len(st.classes.pieces); from++ {
+		for from := 0; from < len(st.classes.ranges); from++ {
 			to := from
-			for to < len(st.classes.pieces) && s < firstKept[st.classes.pieces[to].class] {
+			for to < len(st.classes.ranges) && s < firstKept[st.classes.ranges[to].class] {
 				to++
 			}
 			if to == from {
 				continue
 			}
-			lower, _ := st.pieceBounds(s, from)
-			_, upper := st.pieceBounds(s, to-1)
+			lower, _ := st.rangeBounds(s, from)
+			_, upper := st.rangeBounds(s, to-1)
 			if err := st.excise(ctx, s, firstKept, lower, upper); err != nil {
 				return err
 			}
@@ -249,9 +247,7 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes the versions in [lower, upper), a range of rows within the time [slot] s. It first records that the
-// history may be incomplete for that slot. firstKept holds the oldest slot to keep for each [class] of keys. excise
-// does nothing if the range has no rows.
+// excise deletes the rows in [lower, upper), if there are any. The range lies within the time [slot] s.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -261,6 +257,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
 		return err
 	}
+	// Record the loss first, so that the history never looks complete when it is not. The loss affects each class of
+	// keys for which s has expired.
 	if err := st.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
@@ -270,8 +268,9 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing records that the history may be incomplete before the given time. It also deletes the [Usage] statistics
-// of the time slot s, up to revision rev. The match function selects the affected keys by their [class].
+// noteMissing does the bookkeeping for a deletion from time slot s. It records that the history is complete only from
+// the time until, and removes the deleted versions from the size statistics (see forgetUsage for rev). Both steps apply
+// only to the classes (sets of keys with the same limits) that match accepts.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -280,8 +279,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// A resource that no longer has its own history limits is missing from byName. It gets [class] 0, which has the
-		// default limits.
+		// The name may come from an earlier configuration, and be missing from byName. The lookup then yields class 0,
+		// which is right: the resource now has the default limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -307,8 +306,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the size statistics ([Usage] rows) of time slot s, up to revision rev. The match function selects
-// the affected resources by their [class].
+// forgetUsage removes deleted versions from the size statistics ([Usage] rows) of time slot s. It deletes a row if
+// match accepts the resource's [class], and the row counts nothing beyond revision rev.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -336,11 +335,8 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes the versions
-// of all keys, oldest first, one [slot] (a ten-minute period) at a time.
-//
-// If deleting part of a large slot is enough, trimAll stops and returns that part as a [cut] for the caller to delete.
-// If skipCut is set, the first slot is deleted whole in any case.
+// trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes whole time
+// slots, oldest first. It returns a [cut] and treats skipCut as [Store.trim] does.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
@@ -361,6 +357,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
+		// Only this slot's cut has failed. Later slots may still be cut.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

@@ -24,8 +24,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies a database row that counts the versions and bytes of one resource in one ten-minute [slot]. Each
-// ingestion of sstables writes one such row per slot and resource.
+// usageKey identifies the [Usage] of one resource in one ten-minute [slot]. A version counts in the slot in which it
+// was replaced. Each round of a scrub writes its own row for a usageKey, and readers add up these rows.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -63,8 +63,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 
 // addWritten reads the usage row at key, and adds its counts to u. It does nothing if there is no such row.
 //
-// The row exists if an earlier round of [mvcc.Store.Scrub] ended at the same revision as the current round. That can
-// happen after this member has received a snapshot.
+// The key contains the last revision of a round of [mvcc.Store.Scrub]. After this member has received a snapshot, two
+// rounds can end at the same revision. The second round must not overwrite the counts of the first.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
