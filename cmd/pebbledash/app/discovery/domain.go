@@ -78,8 +78,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// Remember the fully qualified domain that had records. If the lookup of the other service fails, the loop
-		// below retries it in that domain.
+		// The resolver's search list may have completed cfg.SRV, for example "etcd" to "etcd.example.com.". Remember
+		// the full domain, so that the retry below can bypass the search list.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		// A CNAME can lead to an unrelated domain, so accept only a domain that begins with cfg.SRV.
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
@@ -93,8 +93,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// One of the two SRV lookups found records, but this one failed. The error may come from an unrelated domain in
-		// the resolver's search list, so retry in the domain that had the records.
+		// Of etcd-server-ssl and etcd-server, one has records and the other has failed. The resolver tries each domain
+		// in its search list, so the error may come from an unrelated one. Retry in the domain that had the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+
