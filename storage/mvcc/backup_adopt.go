@@ -14,12 +14,12 @@ import (
 type Adoption struct {
 	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
 	At int64
-	// Revision is the initial revision of the new state, and Compacted is its compacted revision.
+	// Revision is the revision at which the restored cluster starts. It can be higher than the backup's revision.
+	// Compacted is the restored cluster's compacted revision.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to keep a record, that is, one row of a table such as the users or the alarms (see
-	// records.go). If row is "", Keep reports whether to keep the table's version. If Keep is nil, all records are
-	// dropped.
+	// Keep selects the records, such as users and alarms, that the restored cluster keeps. If Keep is nil, it keeps
+	// none. Keep is also called with row "" for each table's version, which counts the table's changes.
 	Keep func(table, row string) bool
 }
 
@@ -52,10 +52,8 @@ type adopter struct {
 //  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last multi-group
 //     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
 //     counts, and the progress of [Store.Scrub].
-//  3. It keeps the checkpoint's leases, because leases have no revision. A key may still refer to a lease
-//     that was revoked after a.At. This happens if step 1 undid the key's deletion, or if the key's
-//     group had not applied the deletion yet. Adopt recreates such a lease with a minimal TTL, so that
-//     the key expires. Snapshots in etcd's format do the same (see noteLease in storage/snapshot).
+//  3. It keeps the checkpoint's leases, which have no revisions and so cannot be rolled back. If a key's
+//     lease was revoked after a.At, Adopt recreates it with a minimal TTL, so that the key expires.
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -79,15 +77,15 @@ func (ad *adopter) run(groups []GroupID) error {
 			return fmt.Errorf("cannot restore group %d: %w", g, err)
 		}
 	}
-	if err := ad.core(); err != nil {
+	if err := ad.adoptCore(); err != nil {
 		return err
 	}
-	// Commit the batch first, because ad.leases reads from the database and must see these writes.
+	// Commit the batch first, because ad.repairLeases reads from the database and must see these writes.
 	if err := ad.commit(); err != nil {
 		return err
 	}
 	for _, g := range groups {
-		if err := ad.leases(g); err != nil {
+		if err := ad.repairLeases(g); err != nil {
 			return fmt.Errorf("cannot restore the leases of group %d: %w", g, err)
 		}
 	}
@@ -134,8 +132,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			// Subtract the dropped version's size only if its raft entry was fully applied. applied.Written does not
-			// include the bytes of a partly applied entry (see long_entry.go).
+			// applied.Written counts only the bytes of fully applied entries (see long_entry.go).
 			applied.Written -= freed
 		}
 		return errors.Join(err, ad.maybeCommit())
@@ -156,8 +153,7 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// The size of all tombstones of the bulk delete d was added to applied.Written in advance. Subtract the size of
-		// the tombstones that are still unwritten.
+		// Applying d counted the bytes of all its tombstones. The remaining ones will now never be written.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -174,8 +170,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach finishes the cleanup of an interrupted bulk delete d. It deletes the stale 'a' rows of d.Lease, each of which
-// attaches one key to the lease. If a key still has that lease at the backup's revision, its row stays.
+// detach removes the stale entries of d.Lease from the lease index. The pending bulk delete d would have removed them,
+// but [Adopt] drops d. Only the keys that had the lease at the backup's revision keep their entries.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -215,8 +211,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// If the key had a lease at the backup's revision (ad.At), attach the key to that lease again. This is needed even
-	// if the dropped version had the same lease, because dropping a version deletes its attachment.
+	// The key reverts to its version at the backup's revision, so attach it to that version's lease. Do so even if the
+	// lease is the same, because the key's entry in the lease index was deleted above.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -224,9 +220,9 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// core adopts the data that only the core group stores. It drops the old cluster's members, and the records that
-// ad.Keep rejects (step 2 of [Adopt]). It also writes the new closed revision ([Store.Closed]) and compacted revision.
-func (ad *adopter) core() error {
+// adoptCore performs step 2 of [Adopt] for the data that only core stores: members and records. It also writes the new
+// closed revision ([Store.Closed]) and compacted revision.
+func (ad *adopter) adoptCore() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
 		err = errors.Join(err, ad.batch.Set(CoreGroup.metaKey(metaCompacted), encodeRevision(ad.Compacted), nil))
@@ -247,9 +243,9 @@ func (ad *adopter) core() error {
 	})
 }
 
-// leases repairs the leases that group g's keys refer to (step 3 of [Adopt]). If such a lease was revoked, it is
-// recreated with a minimal TTL. So the lease soon expires, which deletes its keys.
-func (ad *adopter) leases(g GroupID) error {
+// repairLeases performs step 3 of [Adopt]: it recreates the leases that group g's keys have but the checkpoint lacks.
+// Snapshots in etcd's format do the same (see noteLease in storage/snapshot).
+func (ad *adopter) repairLeases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
 		there, err := hasLease(ad.db, id)
@@ -257,6 +253,8 @@ func (ad *adopter) leases(g GroupID) error {
 			return err
 		}
 		if !there {
+			// The lease was revoked after the backup's revision. Its keys remain because step 1 undid their deletion,
+			// or because their group had not applied it yet.
 			ad.found.Revoked++
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
@@ -269,8 +267,8 @@ func (ad *adopter) leases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Write the 'j' row, which records in the core group that group g may attach keys to this lease. The row can be
-		// missing even if the lease exists: revoking a lease deletes the row, and a new lease may then reuse the ID.
+		// Record in core that group g may attach keys to this lease. Even an existing lease can lack this record, if it
+		// was revoked and then granted again with the same ID.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

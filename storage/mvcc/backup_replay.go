@@ -12,11 +12,13 @@ import (
 // Replay brings a restored backup forward by applying the changes that were made after it. It is not safe for
 // concurrent use.
 //
-// Call [Adopt] before the replay, to prepare the backup's state. After [Replay.Finish], call Adopt again with the new
-// revision. The replay must run before the raft logs are created.
+// A restore takes these steps before it creates the raft logs:
+//
+//  1. [Adopt] rolls the checkpoint back to the backup's revision.
+//  2. A Replay adds the later changes, and ends with [Replay.Finish].
+//  3. A second Adopt makes the result the initial state, at the new revision.
 type Replay struct {
-	// rows writes the replayed versions in batches, and counts the bytes written to each group. [Replay.stores] adds
-	// each count to the group's Applied.Written.
+	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -42,8 +44,7 @@ func (r *Replay) Version(v *Version) error {
 // Moment records that revision m.Revision was made at m.Time.
 func (r *Replay) Moment(m Moment) error {
 	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
-	// Store the time in every group. Readers look for it in the group that the revision changed, and m does not name
-	// that group.
+	// A revision's time belongs in the group that the revision changed. That group is unknown here, so write to all.
 	for _, g := range r.rows.groups {
 		if err := r.rows.set(g.timeKey(nil, m.Revision), row); err != nil {
 			return err
@@ -166,15 +167,17 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay. It deletes the outdated rows that attach keys to leases. If a key refers to a lease that
-// the store lacks, Finish looks for that lease in laterLeases and adds it.
-func (r *Replay) Finish(ctx context.Context, laterLeases []Lease) error {
+// Finish completes the replay, and removes stale entries from the lease index.
+//
+// Leases have no revisions, so the restored leases might not match the restored keys exactly. If a key's lease is
+// missing, Finish takes it from fallbackLeases.
+func (r *Replay) Finish(ctx context.Context, fallbackLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {
 		return err
 	}
 	candidates := map[int64]Lease{}
-	for _, l := range laterLeases {
+	for _, l := range fallbackLeases {
 		candidates[l.ID] = l
 	}
 	for _, s := range stores {

@@ -26,10 +26,10 @@ type Batch struct {
 	out     Outcome
 	next    Applied
 	// main is the main revision that the batch is adding changes to.
-	// sub is the lowest sub-revision that the next change may have.
-	main, sub int64
-	// time is a timestamp from the log entry, in Unix milliseconds. It waits here until the entry creates a revision,
-	// and is then stored as that revision's time. It is 0 if no timestamp is pending.
+	// nextSub is the lowest sub-revision that the next change may have.
+	main, nextSub int64
+	// time is the timestamp for the next revision in the current log entry, in Unix milliseconds, or 0. An entry
+	// encodes a timestamp ahead of the revision that it belongs to.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -37,8 +37,8 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached is the set of lease attachments ('a' rows) whose deletion is postponed until Commit. A BulkDelete might
-	// still need these rows to find a lease's keys. Commit deletes only the rows that no BulkDelete needs.
+	// detached holds the stale rows of the lease index that a BulkDelete might still read to find a lease's keys.
+	// Commit deletes such a row if no BulkDelete needs it. Otherwise WriteTombstones deletes it later.
 	detached map[string]struct{}
 	// staged holds the pieces of a split entry that have arrived so far. An entry is split if it is too long for the
 	// raft log (see staged.go).
@@ -186,7 +186,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		if main <= b.next.Revision {
 			return fmt.Errorf("revision %d is out of order: the previous revision is %d", main, b.next.Revision)
 		}
-		b.main, b.sub, b.next.Revision = main, 0, main
+		b.main, b.nextSub, b.next.Revision = main, 0, main
 		if b.time != 0 {
 			return b.addTime()
 		}
@@ -308,13 +308,13 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision checks that rev is a valid revision, and that its sub-revision is at least b.sub. It then advances
-// b.sub past rev.Sub.
+// checkRevision checks that the revision of the next change is valid. Sub-revisions must increase from call to call
+// within a main revision.
 func (b *Batch) checkRevision(rev Revision) error {
-	if rev.Main == 0 || rev.Sub < b.sub || rev.Sub > maxSub {
+	if rev.Main == 0 || rev.Sub < b.nextSub || rev.Sub > maxSub {
 		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
 	}
-	b.sub = rev.Sub + 1
+	b.nextSub = rev.Sub + 1
 	return nil
 }
 
@@ -350,8 +350,8 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// EpochPosition returns the group's sequencer epoch, the number of the last entry applied in that epoch, and the ID of
-// the last completed multi-group change. The values include this batch (see [Applied]).
+// EpochPosition returns [Applied.Epoch], [Applied.Number] and [Applied.Completed] as they will be once this batch is
+// committed.
 func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.Number, b.next.Completed
 }
@@ -476,9 +476,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// commitMu keeps WriteTombstones from running during the commit. The lock is needed only while a BulkDelete is
-	// pending, because WriteTombstones has no work otherwise. Checking once is enough: only this goroutine adds
-	// BulkDeletes.
+	// commitMu keeps WriteTombstones from writing during the commit. Skip the lock if no BulkDelete is pending. None
+	// can become pending meanwhile, because only this goroutine adds them.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

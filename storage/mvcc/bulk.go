@@ -21,11 +21,9 @@ import (
 //
 // Two invariants hold:
 //
-//  1. A revision with a BulkDelete changes no key twice. So a BulkDelete deletes only versions from earlier
-//     revisions.
-//  2. A reader loads the list of pending BulkDeletes before it opens its iterator (Store.view). So the reader can
-//     ignore any BulkDelete that is not in the list. Either that BulkDelete has finished and the iterator sees all
-//     its tombstones, or it is newer than the revision being read.
+//  1. A BulkDelete deletes only versions from earlier revisions. No other change in its own revision touches
+//     a key that it deletes.
+//  2. A reader never misses a deletion: it finds either the pending BulkDelete or the tombstone (see Store.view).
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -81,8 +79,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether any of the BulkDeletes removes the version of key that was written at modRev. It ignores
-// BulkDeletes after maxRev. getLease returns the version's lease, and is called only if needed.
+// deletes reports whether a BulkDelete hides a version of key from a read at maxRev. modRev is the version's revision.
+// getLease returns the version's lease, and is called only if a BulkDelete revokes a lease.
 func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: modRev}
 	known := false
@@ -124,14 +122,14 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether any of the BulkDeletes may need the row that attaches key to lease. A BulkDelete that
-// revokes a lease finds the lease's keys by reading such rows.
+// mayUseRow reports whether a BulkDelete revokes lease and has key within its bounds. Such a BulkDelete finds its keys
+// in the lease index, so the key's row there must not be deleted too early.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether any of the BulkDeletes has yet to process the row that attaches key to lease. Unlike mayUseRow,
-// it ignores a BulkDelete that is already past the key.
+// needs reports whether a BulkDelete has yet to read key's row in the lease index. A BulkDelete that revokes a lease
+// reads the lease's rows in key order, so it needs only those ahead of its position.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -140,8 +138,8 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether any of the BulkDeletes could have deleted key, assuming that key was attached to lease. If
-// so, the row that records this attachment might be stale.
+// mayDetach reports whether the lease index might be wrong in listing key under lease. A BulkDelete hides its keys at
+// once, but removes them from the index only later.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -178,6 +176,8 @@ func (s *Store) pending() bulkDeletes {
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
+		// Load the list before opening the iterator. Otherwise a BulkDelete could finish in between, and the reader
+		// would see neither it nor its tombstones. One that is added in between is newer than the revision being read.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()
@@ -240,7 +240,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	if err := errors.Join(b.checkRevision(d.Rev), d.check()); err != nil {
 		return err
 	}
-	b.sub = d.Rev.Sub + d.Keys
+	b.nextSub = d.Rev.Sub + d.Keys
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)

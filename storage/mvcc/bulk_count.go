@@ -86,8 +86,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// A compaction takes effect only after all earlier changes are applied, so the compacted revision counts as
-	// applied. It can exceed s.Revision() if the latest changes were in other groups.
+	// s.Revision() counts only this group's changes, whereas a compaction is cluster-wide and can be ahead of it. A
+	// compaction takes effect only after all earlier changes are applied, so its revision is safe to read.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -122,8 +122,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// To list the lease's current keys, pretend that a BulkDelete revokes the lease at the next revision, and
-	// iterate over the keys that it would delete.
+	// Reuse the iterator of bulk deletes. The lease's current keys are exactly those that a revocation at the next
+	// revision would delete.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {

@@ -19,8 +19,7 @@ type bulkKeys struct {
 	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
 	// range.
 	scan *Scanner
-	// attached is an iterator over the lease's rows in the lease index, one row per key. It is nil unless the bulk
-	// delete removes a lease's keys.
+	// attached is set only if the bulk delete revokes a lease. It iterates over that lease's keys in the lease index.
 	attached *engine.Iterator
 	// data is an iterator for looking up the versions of the lease's keys. It is nil unless the bulk delete removes a
 	// lease's keys.
@@ -40,10 +39,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys that d deletes and that have no tombstone yet. It clones the given engine
-// iterator, and so reads the same state of the database.
+// bulkKeys returns an iterator over the keys that d deletes and that have no tombstone yet. It shares the read view of
+// the given iterator. It skips the keys that an earlier BulkDelete in unfinishedDeletes has already deleted.
 //
-// REQUIRES: unfinishedDeletes includes every BulkDelete before d that still lacks tombstones in that state.
+// REQUIRES: unfinishedDeletes includes every earlier BulkDelete that is pending in the read view.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -195,9 +194,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: the scan of a lease's keys must hold s.commitMu until the scan position (d.at) is updated, because
-		// Batch.Commit reads that position. When Batch.Commit detaches a key from the lease, it keeps the key's row in
-		// the lease index if the scan has not reached the key yet (see bulkDeletes.needs).
+		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit leaves the lease index rows after d.at
+		// for this scan to delete (see bulkDeletes.needs). If the scan had already passed such a row, it could stay
+		// forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -223,8 +222,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the BulkDelete must skip the key. Such a key was deleted or detached from the lease before the
-	// BulkDelete, and was found only because its lease attachment ('a' row) is stale.
+	// spared is set if the key gets no tombstone. This happens when a revocation finds a stale row in the lease index:
+	// the key had already been deleted, or had left the lease.
 	spared bool
 }
 
@@ -254,9 +253,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes a tombstone for each of the given keys, except those with bulkKey.spared set. The keys are the
-// next batch of the BulkDelete d, and isLastBatch is true if no batch follows. laterDeletes holds the pending
-// BulkDeletes after d.
+// writeTombstones writes the tombstones for the next batch of d's keys, and records d's progress. It also removes the
+// keys from the lease index, unless one of laterDeletes still has to find them there.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, isLastBatch bool) (err error) {
@@ -291,10 +289,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted deletes the rows that attach the given keys to their leases ('a' rows). It keeps a key's row in two
-// cases:
-//   - A later BulkDelete revokes the lease, and may need the row to find the key.
-//   - The key was put again with the same lease.
+// detachDeleted removes the keys that d has deleted from the lease index. A key stays in the index in two cases:
+//   - It was put again with the same lease.
+//   - A later BulkDelete revokes the lease. That BulkDelete reads the index to find its keys.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -335,14 +332,14 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether a key was put with the given lease at or after minRev. If so, the key's row in the
-// lease index might still be needed. seekKey is the engine key at which the key's versions begin.
+// attachedAgain reports whether a key was put with the same lease again after its bulk delete at minRev. If so, the key
+// must stay in the lease index. seekKey is the engine key at which the key's versions begin.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Look for a version that has the lease. Search from the newest version back to the newest fully applied one.
+	// Check every version back to the newest fully applied one, because a long entry may be partly written.
 	//
-	// Checking only the newest version is not enough while a long raft entry is partly applied. The unapplied part of
-	// the entry can contain a BulkDelete, which might need the key's row in the lease index even if only an older
-	// version has the lease (TestTombstonesAmidLongEntry).
+	// For example, a long entry revokes the lease and then puts the key without a lease. The put is written first, so
+	// the newest version has no lease. But the revocation is still to come, and must find the key in the lease index
+	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

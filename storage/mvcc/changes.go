@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change in span during the main revisions [from, to]. Any revision that is visible to
-// readers is a valid upper bound. The events are in revision order, and have no PrevKv.
+// Changes calls fn for every change in span with a main revision in [from, to]. The events are in revision order, and
+// have no PrevKv. The store must have applied all its changes up to the end of that range.
 //
 // If from is below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails, Changes stops
 // and returns that error.

@@ -12,8 +12,8 @@ type Delta struct{ w *walk }
 // OpenDelta pins a view of the versions whose main revision is in [from, to]. If a bulk delete in that range
 // still lacks tombstones, ok is false; the caller must then call FinishDeletes and try again.
 //
-// NB: the view may lack versions below the compacted revision. A concurrent compaction can raise that revision, so the
-// caller must read it after OpenDelta has returned.
+// NB: the view is complete only from the compacted revision on. Read the compacted revision after OpenDelta returns,
+// because a concurrent compaction can raise it.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
 	w, err := newWalk(ctx, stores, Span{}, from, to)
 	if err != nil {

@@ -143,7 +143,7 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 }
 
 // effectFields lists the fields of each kind of effect, with one letter per field: n for a number, and b for a byte
-// string. The entry for effectRecords covers only the fields before its variable number of rows.
+// string. An effectRecords ends with a list of rows, which is not described here.
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",

@@ -70,7 +70,7 @@ type Export struct {
 // Export waits for the memtables to be flushed, and pins a view of the applied state. It may be called concurrently
 // with any method.
 //
-// maxBytes is the approximate size of a chunk, and must be positive. A single large row may exceed it.
+// The caller reads the view in chunks of about maxBytes, which must be positive. A large row can make a chunk larger.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)

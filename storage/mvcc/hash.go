@@ -26,9 +26,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It hashes them as if all were compacted at the same revision,
-// which it returns as maxCompacted. That revision is the maximum of minCompacted and the compacted revisions of the
-// stores.
+// HashKV is like Store.HashKV, but for several stores. The hash depends on the compacted revision, so HashKV uses the
+// highest one among the stores, and returns it. Pass minCompacted to hash as if a later compaction had happened.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -39,13 +38,15 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Check for a compaction only after newWalk has opened a read view of each store. If rev is not compacted now,
-	// those views contain every version to be hashed.
+	// Check this after opening the read views. Otherwise a compaction could delete versions between the check and the
+	// opening.
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// As in etcd, a version at or below the compacted revision is hashed only if it is still live at liveRev. Normally
-	// liveRev is rev. If no key exists at rev, liveRev is the compacted revision.
+	// etcd skips a version at or below the compacted revision unless it is still its key's current value at rev.
+	//
+	// Copy a quirk of etcd: if all keys are deleted at rev, it skips nothing. It then hashes every version that was
+	// current at the compacted revision.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -96,8 +97,8 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a [walk]. A change at or below the compacted revision is hashed only if it is a put that
-// is still live at liveRev. [HashKV] explains how liveRev is chosen.
+// addAll hashes the changes of a [walk]. Of the changes up to the compacted revision, it hashes only the puts that a
+// read at liveRev would return.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -2,12 +2,11 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. It holds the checksum of the changes
-// between the previous compaction and the new one. The checksum is computed before [Store.Scrub] deletes any of these
-// changes.
+// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts:
 //
-// The hash also covers older versions that are still live at the compacted revision. These versions survive the
-// compaction, so [HashTail.HashKV] reads them from the stores.
+//   - The head covers the versions up to the previous compaction that survive the new one. They can be read later.
+//   - The tail covers all changes between the two compactions. [Store.Scrub] deletes some of them, so a HashTail
+//     saves their checksum beforehand.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -17,16 +16,12 @@ type HashTail struct {
 	sum uint32
 	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash is set if HashTail.sum is the complete hash, rather than the checksum of the changes in (From, To].
-	//
-	// [NewHashTail] computes the complete hash if the store is empty at the new compaction's revision. etcd's hash then
-	// also covers the versions that were live at the previous compaction. The new compaction deletes these versions, so
-	// they cannot be read later.
+	// isFullHash is set if sum covers the head as well as the tail.
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. It returns nil if
-// [Store.Scrub] has already deleted some of these changes, for example in a scrub that a restart interrupted.
+// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. Call it before
+// the new compaction is scrubbed. It returns nil if it comes too late, for example after a restart in mid-scrub.
 //
 // REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -40,6 +35,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
+	// If all keys are deleted, a quirk of etcd makes the head cover versions that the new compaction frees (see
+	// [HashKV]). They cannot be read later, so hash the head now too.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -70,10 +67,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash that the store had at revision t.To, before it was compacted at that revision. It combines
-// two checksums:
-//   - a new checksum of the remaining versions up to t.From
-//   - t.sum, which covers the changes in (t.From, t.To]
+// HashKV returns the hash at revision t.To, as if the compaction at t.To had not happened yet. It reads the head of the
+// hash from the stores, and appends the saved tail (see [HashTail]).
 //
 // compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {

@@ -289,17 +289,19 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
-	// Block [Store.Scrub]. Otherwise a step of Scrub could act on rows that no longer exist. It could also overwrite
-	// the scrubbed revision of the new rows with a lower one.
+	// The snapshot replaces all rows, including the one that records the progress of [Store.Scrub]. Block Scrub, or it
+	// could act on the old rows and overwrite the snapshot's progress with its own.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	// The new rows may lack versions below in.scrubbed, so refuse reads below that revision before installing the rows.
-	// A committed compaction already covers the refused revisions.
+	// The snapshot lacks the versions that its sender has scrubbed, so refuse reads that could need them. This is safe,
+	// because the sender scrubs only after a committed compaction.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
-	// The new rows may also lack the tombstones of pending bulk deletes. Register these deletes first, so that readers
-	// skip the deleted keys (see Store.view).
+	// The snapshot can hold bulk-deleted keys that have no tombstones yet. Register its bulk deletes before its rows
+	// become visible, so that readers skip those keys.
 	s.addIngestedBulk(in.bulk)
+	// NB: increment after registering the deletes, and before replacing the rows. Store.view relies on this order: if
+	// the count is unchanged, its list of bulk deletes covers the rows that it sees.
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
 	// Replace the old rows with the new ones, atomically and durably.
@@ -312,11 +314,9 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// Write back the member's closed revision ([Store.Closed]), which Replace has erased. That revision is still valid,
 	// because the new state has all changes of the old state.
 	//
-	// The write is not synced, so a crash may lose it together with all later batches. Even so, the stored closed
-	// revision is never ahead of the state after a crash:
-	//   - A closed revision is written only after all changes up to that revision.
-	//   - Changes from an ingest are durable at once.
-	//   - Changes from a batch survive if any later write survives, because memtables are flushed in order.
+	// The write needs no sync. The danger would be a closed revision that survives a crash without its changes. But the
+	// changes are always written first, and reach the disk first: an ingest is durable at once, and memtables are
+	// flushed in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: applied the snapshot, but cannot save this member's last fully applied revision: %w", err)
@@ -338,11 +338,10 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// IngestCount returns the total number of raft snapshots that the stores have ingested, or are about to ingest.
+// IngestCount returns the total number of raft snapshots that the stores have begun to ingest.
 //
-// An ingest replaces a store's rows, so it may drop tombstones that [Store.FinishDeletes] wrote. To detect this, call
-// IngestCount before FinishDeletes, and again after opening a read view. If both calls return the same number, the view
-// has the tombstones.
+// A snapshot can undo the work of [Store.FinishDeletes]. A caller that needs all tombstones reads the count before
+// FinishDeletes, and again after opening its read view. If the count has changed, the caller must start over.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

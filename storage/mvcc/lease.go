@@ -23,11 +23,10 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the TTL, in seconds, to assume for a lease whose stored TTL is 0. If the lease's remaining time is longer,
-// that time is used instead.
+// lostTTL is the minimum TTL, in seconds, to assume for a lease whose stored TTL is lost.
 //
-// Release c6eac26 could overwrite the TTL with 0 when it wrote a lease checkpoint. By default only leases longer than
-// 300 seconds get checkpoints, so the lost TTL was at least that long.
+// Release c6eac26 could overwrite a lease's TTL with 0 when it wrote a lease checkpoint. By default only leases longer
+// than 300 seconds get checkpoints. So the lost TTL was at least that long, and at least the lease's remaining time.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

@@ -2,19 +2,19 @@ package mvcc
 
 import "errors"
 
-// A long entry is a log entry that is too large for one Pebble batch. Its versions of keys are written in several
+// A long entry is a log entry that is too large for one Pebble batch. Its puts and deletes are written in several
 // batches, and only the last batch marks the entry as applied:
 //
-//  1. The written rows stay invisible until the last batch, because their revisions are above the store's
-//     revision. Package storage/evaluate sees them earlier, because it reads the newest versions. This does
-//     no harm: evaluation takes unapplied entries into account anyway.
+//  1. Clients see nothing until the last batch, because the new rows are above the store's revision.
+//     Only storage/evaluate can read them earlier. That is harmless, because it must see the changes of
+//     entries in flight anyway.
 //  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
 //     after the restart and writes the same rows. Rows without a revision, such as records and
 //     compactions, are in the last batch.
 //  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
 //     so that Verify does not report them as damage.
-//  4. WriteTombstones may run between batches. It keeps a key's row in the lease index if the rest of the
-//     entry may need that row (see attachedAgain).
+//  4. WriteTombstones may run between batches. The rest of the entry might revoke a lease, so the keys of
+//     that lease must stay in the lease index (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.
@@ -66,16 +66,16 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong commits the remaining rows of a long entry, one that is written in several batches (see [Store.IsLong]). Once
-// the entry is complete, endLong deletes the metaUnfinished marker.
+// endLong writes the remaining rows of the batch's long entry, if it has one (see [Store.IsLong]). If the batch
+// completes a long entry, endLong also removes the marker that records the entry as partly written.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
-	// The metaUnfinished row marks a partly written log entry. Keep the row until that entry is fully applied. After a
-	// restart, the replay of the log may first apply earlier entries, and their batches must not delete the row.
+	// After a crash, the batch might hold only entries that precede the partly written one. Keep the marker until the
+	// applied revision has caught up with it.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -109,11 +109,10 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish completes the restore and flushes it to disk. It deletes stale lease attachments, and sets every group to the
-// given revision.
+// Finish sets every group to the given revision, and flushes the restored data to disk. It also removes keys from the
+// lease index if a later version deleted them or changed their lease.
 //
-// The restored data was last compacted at compactedRev. Its compacted versions are already deleted up to scrubbedRev.
-// Both may be 0.
+// compactedRev and scrubbedRev become [Store.Compacted] and [Store.Scrubbed]. Both may be 0.
 //
 // REQUIRES: scrubbedRev <= compactedRev <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {

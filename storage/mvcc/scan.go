@@ -190,9 +190,8 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves the iterator to the version that is visible at the scan's revision. It skips keys that have only newer
-// versions. It returns live=false if the key is deleted at that revision. It returns ok=false on an error, or at the
-// end of the current [Segment].
+// settle moves the iterator forward to the first version that is not newer than the scan's revision. live is false if
+// that version's key is deleted. ok is false on an error, or at the end of the current key range.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -269,9 +268,8 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The size of the stored row bounds four fields of the KeyValue: Value, CreateRevision, Version and Lease. That
-	// holds because the row encodes numbers as varints, like protobuf. Add the sizes of Key and ModRevision, plus
-	// protobuf's tags and length prefixes.
+	// In protobuf, Value, CreateRevision, Version and Lease take no more bytes than in the stored row, because both use
+	// varints. So the row's size is an upper bound for those four. Add Key, ModRevision, tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -16,8 +16,8 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. It also returns true
-// if Scrub has no work pending.
+// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. If rev is above the
+// compacted revision, it reports whether Scrub has deleted all compacted versions.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -30,11 +30,10 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which reads are sure to be complete. A read at a lower revision could
-// miss compacted versions that [Store.Scrub] has deleted.
+// CompleteFrom returns the lowest revision at which a read cannot miss versions that [Store.Scrub] has deleted.
 //
-// Unlike [Store.Scrubbed], the result advances before Scrub deletes the versions. So a caller can read first and call
-// CompleteFrom afterwards. If the read's revision is at least the result, the read has missed no version.
+// Use it to validate a read afterwards. [Store.Scrubbed] is unsafe for that, because it advances only after the
+// versions are gone. CompleteFrom advances before.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -114,21 +113,19 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound deletes compacted versions for one range of revisions. It works in steps. A step that ends at revision R
-// keeps every row that a compaction at R would keep, including the tombstones of R (doc.go, invariant 4). So after a
-// restart in the middle of a round, the store can still be read at R and later revisions.
+// scrubRound deletes compacted versions for one range of revisions. It works in steps, and each step acts as a small
+// compaction at its last revision (doc.go, invariant 4). This matters after a restart in the middle of a round: the
+// store then accepts reads from that revision on, until the real compaction takes effect again.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
 	// The round scrubs the revisions in (from, to]. It starts where the previous round or compaction ended.
 	from, to int64
-	// By the end of this scrubRound, the [Keeper] has received every version that a compaction at revision keptUpTo
-	// would delete. The value is passed to [Keeper.EndRound].
+	// keptUpTo is the revision up to which the [Keeper] has all compacted versions once this round ends.
 	keptUpTo int64
 	// changes holds the puts and deletes that this round has yet to process, in revision order. For each change, the
-	// round deletes the version that the change replaced. The list starts at the previous round's last revision,
-	// because that revision's tombstones have not been deleted yet.
+	// round deletes the version that the change replaced.
 	changes []scrubChange
 	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
 	tooLong bool
@@ -163,6 +160,7 @@ type scrubChange struct {
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
+		// A round deletes tombstones too, except those at its last revision. So revisit the previous round's last one.
 		LowerBound: s.group.revsKey(nil, Revision{Main: r.from}),
 		UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1}),
 	})
@@ -183,9 +181,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
 var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
-// withinKeeperLimit keeps a scrub round within [Keeper.MaxRoundBytes]. It calls fn with the number of changes to
-// examine, which is at most limit. fn must return errTooMuch if it finds too many bytes of versions for the Keeper.
-// withinKeeperLimit then retries with fewer changes.
+// withinKeeperLimit calls fn with a limit on the number of changes, and retries with a lower limit while fn returns
+// errTooMuch. This keeps a scrub round within [Keeper.MaxRoundBytes].
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -213,8 +210,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced looks up the replaced version for each change in r.changes. If the round has a [Keeper],
-// findAllReplaced passes those versions to the Keeper. It reads through a clone of the given iterator.
+// findAllReplaced finds the older version that each change in r.changes has overwritten or deleted. If there is a
+// [Keeper], it can save these versions in the history. findAllReplaced shares the read view of the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -241,8 +238,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads the changes of this [scrubRound] from the revision index into r.changes. It reads only whole revisions,
-// and stops before a revision that has too many changes for one round (see cutLong). So r.changes may end up empty.
+// list reads this round's changes from the revision index into r.changes, in whole revisions. It stops before a
+// revision that is too large for a round. If that revision comes first, list sets r.tooLong and leaves it to scrubLong.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -272,8 +269,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is how many changes findReplaced looks up between two calls of runtime.Gosched.
 const looksPerYield = 16
 
-// findReplaced looks up the older version that each change replaced. It offers these versions to the [Keeper] before
-// the scrub deletes them.
+// findReplaced looks up the older version that each change replaced. If there is a [Keeper], it can copy these versions
+// to the history before the scrub deletes them.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -305,8 +302,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// Mark a deletion for the removal of its tombstone, but only if it is the key's last change in this revision.
-		// Otherwise the next change has replaced the tombstone, and Scrub removes it like any replaced version.
+		// A key can change several times in one revision, and byKey has the last change first. Only that change needs
+		// c.tombstone. An earlier tombstone is deleted as the version that the next change replaced.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -376,8 +373,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// End a full batch only at a boundary between revisions. Each batch must also advance the scrub by at least one
-		// revision.
+		// A batch records a revision as scrubbed, so it must end between revisions. It must also get past r.last, which
+		// a round revisits, or it would record no progress.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

@@ -17,21 +17,19 @@ type Keeper interface {
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd returns the last revision of the batch that starts at rev. The scrub calls it to split the revisions of
-	// [Keeper.BeginRound] into batches.
-	//
-	// Within a batch, Keep receives the versions in key order. The versions of one key arrive newest first.
+	// BatchEnd returns the last revision of the batch that starts at rev. The scrub sorts each batch by key, so the
+	// Keeper ends a batch where versions must not mix. For example, the history ends one every ten minutes.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. freedAt is the lowest compaction revision that frees the
-	// version. For a put, this is the revision of the key's next change. For a tombstone, it is the tombstone's
-	// revision plus one.
+	// Wants reports whether to keep a version of key. freedAt is the first compaction revision that frees the version.
+	// For example, a key is put at revision 3 and deleted at 7. freedAt is 7 for the put, and 8 for the tombstone.
 	Wants(key []byte, freedAt int64) bool
 	// Keep receives one version of a key. The record slice holds the version's encoded metadata and value, and is empty
 	// for a tombstone. Both slices are valid only during the call.
+	//
+	// Within a batch, the versions arrive in key order. The versions of one key arrive newest first.
 	Keep(key []byte, rev Revision, record []byte)
-	// EndRound ends a round. By then, Keep has received every version that a compaction at the given revision would
-	// delete. The scrub may delete these versions as soon as EndRound returns. To avoid losing them, the Keeper must
-	// make them durable before it returns.
+	// EndRound ends the round that BeginRound started. The Keeper now has all compacted versions up to the given
+	// revision. It must make them durable before it returns, because the scrub may then delete them.
 	EndRound(to int64)
 }
 

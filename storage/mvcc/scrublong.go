@@ -10,11 +10,10 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// The first step already records the long revision as scrubbed. This makes the store refuse reads at earlier revisions,
-// which would miss the deleted versions.
+// After the first step, reads at earlier revisions would miss versions. A restarted store at first refuses only the
+// reads below its scrubbed revision. So the first step already records the long revision as scrubbed.
 //
-// After a crash, the recorded revision may therefore be only partly scrubbed. So the first scrub after Open starts one
-// revision earlier.
+// A crash can thus leave the scrubbed revision unfinished. The first scrub after Open repeats that revision.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -27,8 +26,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If no revision remains to be scrubbed before the oversized one, this round has nothing to do. [Store.scrubLong]
-	// then handles the oversized revision.
+	// If the long revision is the next one to scrub, leave it to [Store.scrubLong].
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -39,8 +37,8 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the revision after fromRev, which has too many changes for one [scrubRound]. It deletes the older
-// versions of the changed keys. It returns early if the store ingests a snapshot in the meantime.
+// scrubLong scrubs the single revision fromRev+1, when there are too many changes for one [scrubRound]. It returns
+// early if the store ingests a raft snapshot in the meantime.
 func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	// Make two passes over the obsolete versions. The first pass hands them to s.keeper, which saves them. The second
 	// pass has a nil [Keeper], and deletes them. So no version is deleted before s.keeper has received all of them.
@@ -119,10 +117,8 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong runs one step of scrubLong. It takes a few changes from r.changes, and deletes the versions that they made
-// obsolete. It returns false if a raft snapshot has been ingested since the scrub started.
-//
-// If r.keeper is set, the step deletes nothing, and only clears r.changes.
+// stepOfLong runs one step of scrubLong. It consumes changes from r.changes, and in the deleting pass removes the
+// versions that they replaced. It returns false if a raft snapshot has been ingested since the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -131,7 +127,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// This is the first pass of scrubLong, which only hands the versions to the [Keeper].
+		// This is the first pass, and the [Keeper] has already received the versions. The second pass deletes them.
 		r.changes = nil
 		return true, nil
 	}
@@ -153,8 +149,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// The commit below records the long revision as scrubbed, although some of its obsolete versions remain. So
-		// mark it as only partly scrubbed.
+		// Even an unfinished revision is recorded as scrubbed (see the top of this file). The flag tells Scrub and
+		// ScrubPending that work remains.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

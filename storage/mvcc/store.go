@@ -27,11 +27,11 @@ type Store struct {
 	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
 	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while the revision in Store.scrubbed still has compacted versions to delete. This happens
-	// if a revision has so many changes that Scrub needs several steps for it (see scrublong.go).
+	// partlyScrubbed is set while Scrub has processed only some of the changes at revision Store.scrubbed. Scrub
+	// records a very large revision as scrubbed before it finishes that revision (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is false until [Store.Scrub] has revisited the last scrubbed revision. An earlier process may have
-	// stopped before it had deleted all compacted versions of that revision. Guarded by scrubMu.
+	// resumed is set once [Store.Scrub] has repeated the last scrubbed revision after a start or a raft snapshot. Scrub
+	// can record a revision before finishing it, so the work might have been cut short. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
 	// no limit. Scrub adjusts the limit so that a round copies at most Keeper.MaxRoundBytes to the history.
@@ -39,11 +39,8 @@ type Store struct {
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount counts the snapshots that have replaced the store's rows. Readers and Scrub check whether it has
-	// changed, to detect a concurrent snapshot.
-	//
-	// [Ingest.Commit] first updates Store.bulk, then increments ingestCount, and then replaces the rows. It holds
-	// scrubMu for the increment.
+	// ingestCount counts the raft snapshots that have replaced the store's rows. Readers and Scrub compare it before
+	// and after their work, to detect a concurrent snapshot. [Ingest.Commit] increments it under scrubMu.
 	ingestCount atomic.Int64
 	// beforeViewHook is a test hook, and may be nil. Store.view loads the pending BulkDeletes, calls the hook, and then
 	// opens the iterator.
@@ -54,8 +51,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, a goroutine must hold commitMu to change this field.
-	// The applying goroutine may hold scrubMu instead.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, it has two kinds of writer. WriteTombstones holds both
+	// scrubMu and commitMu, so the applying goroutine needs only one of the two.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The sequencer records a revision's timestamp about once a second in each group that receives writes (see
-// storage/evaluate). A revision without a timestamp was created at most a second after the previous timestamp.
+// Not every revision has a timestamp. The sequencer stamps a write if its group's last timestamp is at least a second
+// old (see storage/evaluate). So an unstamped revision was created within a second of its group's previous timestamp.
 //
 // The timestamps are in the raft log, so all members agree on them. They come from the sequencer's clock, and may go
 // backwards when another member becomes the sequencer.
@@ -62,8 +62,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n [Moment] values, in revision order. It starts with the latest Moment whose revision is at or
-// below rev. If there is none, it starts with the oldest Moment.
+// Moments returns up to n revisions with their timestamps, in revision order. It starts at the last stamped revision at
+// or below rev, or at the oldest one if there is none.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -118,9 +118,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes all but the newest of the revision timestamps that are older than t. The newest one stays,
-// because the revisions that follow it may have no timestamp of their own. A timestamp is deleted even if its revision
-// can still be read.
+// ForgetTimes deletes the timestamps that are older than t, even if their revisions can still be read. It keeps the
+// last of them, because a timestamp also dates the unstamped revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -42,8 +42,8 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions are not consecutive, but the cause may be a compaction that the core group
-	// has not applied yet. Verify then returns ErrUnfinished.
+	// isUndecided is set if a key's versions have a gap that might be legal, but core is too far behind to tell (see
+	// checkPredecessor). Verify then returns ErrUnfinished.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -91,8 +91,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Every row of the revision index must refer to a stored version. If the index has only as many rows as the
-			// versions above accounted for (v.revsFound), no row needs checking.
+			// Look for index rows that refer to no stored version. The pass over the versions has matched v.revsFound
+			// rows. If the index has no others, there is nothing to look for.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -228,9 +228,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// The mismatch between the two versions might not be damage. A migration can skip versions of a key, in a
-			// multi-group change that also compacts the store. Only the core group records that compaction, and core
-			// might not have applied it yet.
+			// Gaps between a key's versions are legal up to the compacted revision. A migration creates such a gap and
+			// compacts in the same multi-group change. Core records the compaction, but might not have applied it yet.
 			v.isUndecided = true
 			return
 		}
@@ -428,9 +427,9 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last is the version that was most recently passed to fn.
 	var last *Head
-	// This closure passes a synthetic tombstone to fn if a pending BulkDelete has deleted that version, at or below
-	// revision upTo. The real tombstone is not written yet, so the synthetic one has no sub-revision.
-	deleted := func(upTo int64) error {
+	// maybeEmitTombstone passes fn a tombstone if a pending BulkDelete deleted the key between the last version and
+	// revision upTo, inclusive. The real tombstone is not written yet, so this one has no sub-revision.
+	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil
 		}
@@ -455,7 +454,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		if err != nil {
 			return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}
-		if err := deleted(rev.Main - 1); err != nil {
+		if err := maybeEmitTombstone(rev.Main - 1); err != nil {
 			return err
 		}
 		row := Version{Rev: rev, Key: user, Tombstone: len(rec) == 0}
@@ -474,5 +473,5 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	if err := it.Error(); err != nil {
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
-	return deleted(maxRevision)
+	return maybeEmitTombstone(maxRevision)
 }

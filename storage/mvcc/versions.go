@@ -124,8 +124,7 @@ func (s *Store) eachRow(
 // deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: the loop checks again after each call of FinishDeletes, because a snapshot may have replaced the store's
-		// rows in the meantime. The new rows may lack the tombstones that FinishDeletes wrote.
+		// NB: look for pending bulk deletes again after FinishDeletes. A raft snapshot may have brought them back.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

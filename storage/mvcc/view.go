@@ -34,10 +34,12 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView waits for the memtables to be flushed, and then pins a view of the stores at rev. It returns ErrCompacted if
-// rev is already compacted.
+// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for a flush, so that a long-lived view
+// keeps no memtables in memory.
 //
-// The callback compactedRev must return the current compacted revision, below which reads are refused.
+// compactedRev must return the current compacted revision. NewView calls it once the view is open, so that it misses no
+// concurrent compaction.
+//
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
 	its, err := wholeIters(ctx, stores, rev)
@@ -74,8 +76,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// Retry, because a raft snapshot has replaced a store's rows during this attempt (see [Ingest]). The new rows
-		// can lack the tombstones that FinishDeletes has just written.
+		// The iterators must see every deletion as a tombstone. But a raft snapshot has just replaced a store's rows,
+		// and may have brought back unfinished bulk deletes. Start over.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -101,10 +103,9 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// Scrub may have deleted compacted versions just before the view was opened. Raise v.Compacted, so that the
-		// view does not claim to have these versions.
+		// The view must not claim to have versions that Scrub has deleted.
 		//
-		// NB: read the compacted and scrubbed revisions only after the view is open, or they could be too low.
+		// NB: read these revisions after opening the view. Otherwise a scrub in between would go unnoticed.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

@@ -42,17 +42,17 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys iterates over the keys that a pending [BulkDelete] has deleted, but whose tombstones are not written yet. If
-	// this field is set, the storeWalk uses it instead of the revision index (storeWalk.revs).
+	// keys is set if this storeWalk yields the unwritten tombstones of a [BulkDelete]. They are not in the revision
+	// index yet, so keys takes the place of storeWalk.revs.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. For the keys in span, the walk
-// also yields the tombstones that a pending [BulkDelete] has not written yet.
+// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. span limits only the unwritten
+// tombstones of a pending [BulkDelete]: the walk skips those outside span.
 //
-// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
-// store is compacted beyond the start of the range.
+// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that from
+// is not compacted in any store.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -96,11 +96,10 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// Add the tombstones that the bulk delete has not written yet. The walk gives them consecutive sub-revisions,
-		// starting after the last written tombstone.
+		// Add the tombstones that the bulk delete has not written yet.
 		//
-		// NB: the real tombstones can get higher sub-revisions, because the walk does not count the deleted keys that
-		// sort before span. The order of the changes is the same either way.
+		// NB: their sub-revisions are provisional, and only their order is reliable. They are too low if the walk skips
+		// deleted keys that sort before span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
