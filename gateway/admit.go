@@ -139,8 +139,8 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a list request holds permission to use a CPU. Only wide lists, which take more than one
-// admission seat, need this permission. They share half of the CPUs (see [admission.Visit.AcquireProcessor]).
+// cpuShare records whether a list holds a CPU slot. The slots keep wide lists (those that take several admission seats)
+// from using more than half of the CPUs. Other lists need no slot. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
 	visit *admission.Visit
 	// noProcessor is set while the list request holds no share of the CPU.
@@ -170,8 +170,9 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 // waitForProcessor blocks until a wide list (one that takes several admission seats) may use the CPU. Only a limited
 // number of wide lists run at once (see [admission.Visit.AcquireProcessor]).
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list waits for ReadIndex before it acquires a processor. During a loss of quorum, ReadIndex
-	// blocks. If the blocked lists held processors, none would be left for serializable lists.
+	// There are only a few CPU slots, and ReadIndex blocks while the cluster has no quorum. So a linearizable list
+	// calls ReadIndex before it takes a slot. Otherwise blocked lists could take all slots and starve serializable
+	// lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

@@ -112,8 +112,8 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
-		// The call has just left the queue, because it was admitted or refused. Server.startAdmitted will start or
-		// refuse the call. An admitted write still gets its full RequestTimeout, however long it was queued.
+		// Too late: the call has just left the queue, and Server.startAdmitted will deal with it. Even if its wait has
+		// timed out, an admitted write gets its full RequestTimeout.
 		return
 	}
 	if timedOut {

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how many bytes are read to compute the file checksums in one message. Once the limit is
-	// reached, no more files are added to the message.
+	// maxAnnouncedBytes limits the hashing work for one message that lists files and their checksums. The server sends
+	// the list once it has hashed this many bytes.
 	maxAnnouncedBytes = 64 << 20
 )
 

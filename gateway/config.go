@@ -91,8 +91,8 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix. If it is set, a linearizable read of a resource's root key (such as
 	// /registry/pods) makes the watches of that resource send a progress notification.
 	Prefix route.Prefix
-	// Authors, if set, returns the users who may have written v. prev is the version that precedes v in the same answer
-	// of the History service. prev may be nil, or belong to another key.
+	// Authors, if set, returns the users who may have written v. prev is the element before v in the History service's
+	// answer, or nil. If it is the previous version of the same key, it shows what v changed.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

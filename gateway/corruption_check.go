@@ -17,7 +17,6 @@ const maxComparisons = 3
 type corruptionMonitor struct{ *serviceBase }
 
 // run periodically compares the members' data until ctx ends. checkedRev is the store's compacted revision at startup.
-// The check of Config.CompactHashCheckTime compares only after a later compaction.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()
@@ -32,7 +31,7 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 		case <-always:
 		case <-compactions:
 			if m.store.Compacted() == checkedRev {
-				continue
+				continue // There is no new compaction to check.
 			}
 		}
 		if m.store.Leader() != m.headers.memberID {

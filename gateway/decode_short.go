@@ -12,12 +12,12 @@ import (
 // handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
 // All other messages are left to protobuf.
 
-// errTooLargeForAsync means that a request needs the generic protobuf decoder, but is larger than maxAsyncBytes. That
-// decoder would copy the whole request, and so delay the goroutine that reads the connection.
-var errTooLargeForAsync = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
+// errNeedsGoroutine means that decoding a request would hold up the connection's reader. The request is larger than
+// maxAsyncBytes, and needs the generic protobuf decoder, which copies all of it.
+var errNeedsGoroutine = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
 // The decode functions below do not copy: the keys and values of the decoded request point into the input. They reject
-// any input that the protobuf decoder rejects. They may also return errTooLargeForAsync.
+// any input that the protobuf decoder rejects. They may also return errNeedsGoroutine.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fieldDecoder{b: b}
@@ -50,7 +50,7 @@ func (f *fieldDecoder) finish(b []byte, into proto.Message) error {
 		return nil
 	}
 	if len(b) > maxAsyncBytes {
-		return errTooLargeForAsync
+		return errNeedsGoroutine
 	}
 	return proto.Unmarshal(b, into) // Unmarshal resets the message first.
 }

@@ -72,7 +72,7 @@ func TestDecodeShort(t *testing.T) {
 	}), 1.)
 }
 
-// A long request is decoded without a copy, or refused with errTooLargeForAsync.
+// A long request is decoded without a copy, or refused with errNeedsGoroutine.
 func TestDecodeLong(t *testing.T) {
 	value := make([]byte, 2*maxAsyncBytes)
 	put := &pb.PutRequest{Key: []byte("k"), Value: value}
@@ -90,5 +90,5 @@ func TestDecodeLong(t *testing.T) {
 	b, err := proto.Marshal(txn)
 	require.NoError(t, err)
 	_, err = decodeTxn(b)
-	require.ErrorIs(t, err, errTooLargeForAsync)
+	require.ErrorIs(t, err, errNeedsGoroutine)
 }

@@ -13,9 +13,11 @@
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go)
 //
-// A read passes through [1] to [3], and gets its revision from the sequencer [6]. Raft [4] confirms that this
-// revision is current. The read is served from [8] if its objects are in memory, and from [7] otherwise. In each
-// process, one *member.Member (storage/member) contains [4] to [7].
+// In each process, one *member.Member (storage/member) contains [4] to [7].
+//
+// A read begins like a write, with [1] to [3]. The sequencer then tells it which revision to read at, and raft
+// confirms that this revision is current. The objects come from gateway/watchcache if they are in memory, and from
+// storage/mvcc otherwise.
 //
 // # Files
 //

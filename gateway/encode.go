@@ -111,8 +111,8 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Ask for maxVarintFieldBytes more than the bytes that remain. Without this margin, ensureRoom would start yet
-		// another chunk for the list's last few bytes.
+		// The check above demands room for the largest field, even at the end of the list. Add that much, so that the
+		// last few bytes do not need a chunk of their own.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

@@ -14,7 +14,7 @@ func newHeaders(store Store) headers {
 }
 
 // fill sets all fields of h, and returns h. Pass the revision that the store returned with its answer, or 0 for the
-// current revision. Do not pass any other revision, because it might not be safe to show to clients yet.
+// current revision. Any other revision might belong to a write that clients cannot read yet.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.store.Revision()

@@ -26,8 +26,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave resumes requests that were
-	// waiting for seats. Such a request may free the buffers of this list's answer, which calls this method again.
+	// NB: a mutex would deadlock here, because Leave can call this method again. Leave resumes waiting requests, and
+	// one of them may flush this list's connection. That frees the list's answer, and so calls [markPool.Put].
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -61,8 +61,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool is a buffer pool that detects when gRPC has sent an answer. [holdUntilSent] appends an empty buffer to the
-// answer, and gRPC returns that buffer to this pool after sending it. Put then releases the request's seats.
+// markPool releases a list's seats once gRPC has sent its answer. The answer ends with an empty marker buffer (see
+// [holdUntilSent]). gRPC returns each sent buffer to its pool, so the marker's return shows that the answer is sent.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

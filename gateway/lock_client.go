@@ -114,8 +114,8 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError converts an error from the etcd client into an error for the gRPC caller. bound is the context that
-// [loopbackClients.callAs] returned with that client.
+// callError converts an error from the etcd client into an error for the gRPC caller. bound is the call's context, from
+// [loopbackClients.callAs]. Its cause shows whether the call failed because the server is stopping.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

@@ -60,8 +60,8 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// paddingTooLarge is set if the padding (see [appendPadding]) may be the only reason why the answer exceeds
-	// grpcDefaultLimit. longListSender.send then sends nothing, and returns errPaddingExceedsLimit.
+	// paddingTooLarge is set if the answer exceeds grpcDefaultLimit with padding, but might fit without it. Nothing is
+	// sent in that case (see errPaddingExceedsLimit).
 	paddingTooLarge bool
 }
 
@@ -186,8 +186,8 @@ func (l *longList) finish() error {
 // adds to give the response its announced length.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write Count even though protobuf normally omits a zero. The padding consists of dummy Count fields, and the
-		// client keeps the last Count that it reads. So the real Count must follow the padding.
+		// Protobuf normally omits a zero, but this one must be written. The filler bytes are dummy Count fields, so the
+		// client would otherwise take the last dummy for the real Count.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)

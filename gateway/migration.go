@@ -59,11 +59,10 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot.
+	// Base is the compacted revision of the migration's first snapshot. It must not change during the migration.
 	//
-	// Base must not change during a migration, because older versions of "pebbledash migrate" rely on it. They cannot
-	// fill a gap in the copied revisions (see GapEnd). They detect one by comparing Base with the compacted revision of
-	// their own snapshot.
+	// Older versions of "pebbledash migrate" cannot continue across a gap (see GapEnd). To notice a gap, they compare
+	// Base with the compacted revision of their own snapshot. Updating Base would hide the gap from them.
 	Base int64 `json:"base"`
 	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
 	// cluster compacted before they were copied. Versions below GapEnd may be missing.

@@ -55,8 +55,8 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff holds the waiting calls to which this batch's finished reads have passed their admission seats.
-	// [readBatch.notify] wakes these calls.
+	// handoff collects the queued calls that got an admission seat when a read of this batch finished.
+	// [readBatch.notify] wakes them.
 	handoff admission.Handoff
 }
 
@@ -85,7 +85,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify wakes the waiting calls to which this batch's finished reads have passed their admission seats.
+// notify wakes the calls in b.handoff, and empties it.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the server's cached alarms and users. Call it after [Server.RecordsChanged] has been
-// registered with the store, to pick up the changes that were made before the registration.
+// ReloadRecords refreshes the server's cached alarms and users. Call it once at startup, as soon as the store's changes
+// reach the callback [Server.RecordsChanged]. It picks up the changes that the callback has missed.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

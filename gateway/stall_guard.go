@@ -24,8 +24,8 @@ import (
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
-	// stallCredit is the extra time that a call may wait for its client after each message that the client reads. It
-	// lets a slow client finish. The remaining time never exceeds maxStall.
+	// stallCredit lets a slow but steady client finish. Waiting drains a call's time budget, and each message that the
+	// client reads adds stallCredit back, up to maxStall.
 	stallCredit = 10 * time.Second
 )
 

@@ -20,10 +20,12 @@ type Store interface {
 	// checked against a table of records, such as the auth table, pass the version of that table. If the table has
 	// changed since, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. ObserveWrite or
-	// ObserveAbandonedWrite must be called for each write that the batch accepts.
+	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. The caller must report
+	// the end of each write in the batch to one of the next two methods.
 	NewWriteBatch() member.WriteBatch
+	// ObserveWrite updates the metrics when a batched write has finished.
 	ObserveWrite(p *group.Proposal)
+	// ObserveAbandonedWrite updates the metrics when the caller stops waiting for a batched write.
 	ObserveAbandonedWrite()
 
 	// CanReadLocally reports whether this member can serve a linearizable read without contacting other members.

@@ -48,8 +48,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // translating one takes a single allocation.
 type translatedTxn struct {
 	txn evaluate.Txn
-	// serializable is set if all ranges in the transaction are serializable. A transaction that has only comparisons is
-	// linearizable here, although etcd treats it as serializable.
+	// serializable is set if a read-only transaction has at least one range, all its ranges are serializable, and it
+	// has no nested transaction.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -68,6 +68,7 @@ func toTxn(r *pb.TxnRequest) *translatedTxn {
 	t.txn.Success = t.ops(r.GetSuccess(), t.success[:0])
 	t.txn.Failure = t.ops(r.GetFailure(), t.failure[:0])
 	if len(r.GetSuccess())+len(r.GetFailure()) == 0 {
+		// Unlike in etcd, a transaction that has only comparisons is linearizable.
 		t.serializable = false
 	}
 	return t
@@ -196,11 +197,11 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	case pb.Compare_NOT_EQUAL:
 		cmp.Result = evaluate.CompareNotEqual
 	default:
-		// As in etcd, a comparison with an unknown Result is true. The exception is a comparison of the value, which is
-		// true only if the key exists.
+		// The operator is unknown. etcd treats such a comparison as true, and so does this server.
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
+		// In etcd, comparing the value of a missing key is false with any operator. So test that the key exists.
 		return evaluate.Compare{
 			Target: evaluate.CompareVersion, Result: evaluate.CompareGreater, Key: c.Key, End: c.RangeEnd,
 		}, false

@@ -167,18 +167,16 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check returns an error if a put conflicts with a change from another top-level operation. As a side effect,
-// it sorts c.puts and c.dels, and removes duplicates from c.puts.
+// check returns an error if one operation puts a key, and another operation puts or deletes it. A nested transaction
+// counts as one operation. check also sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// The code below compares only changes from different top-level operations. Two changes within one nested
-	// transaction cannot conflict: changesOf has already checked each branch, and only one branch runs.
+	// Changes with the same owner come from one nested transaction, and need no check. changesOf has already checked
+	// each of its branches. The two branches cannot conflict with each other, because only one of them runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Visit the puts in key order, and check whether a delete from another top-level operation covers the put's key.
-	// Among the deletes that start at or before that key, only two matter:
-	//   - farthest is the delete that ends last.
-	//   - runnerUp is the delete that ends last outside farthest's top-level operation.
+	// Sweep over the puts and deletes in key order. Of the deletes seen so far, farthest ends last. A put with the same
+	// owner must ignore that delete. For such a put, runnerUp is the farthest delete of any other owner.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -201,8 +199,7 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Only a delete from another top-level operation can conflict with the put. Pick the one that ends last, among
-		// the deletes that start at or before put.key.
+		// Test only the farthest delete of another owner. If it does not reach the key, no shorter one does.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

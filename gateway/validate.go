@@ -86,10 +86,9 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks the size of r, and validates each of its operations separately. maxOps limits the number of
-// comparisons, and the number of operations in each branch.
-//
-// *opsLeft is the remaining budget of comparisons and operations. All nested transactions share this budget.
+// checkTxnOps checks that r does not have too many comparisons and operations, and validates each of them. maxOps
+// limits each single list: Compare, Success and Failure. *opsLeft limits the total for the whole request, including
+// nested transactions, and is counted down.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

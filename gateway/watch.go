@@ -50,8 +50,9 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse is a semaphore of size one. Only the stream that holds it may assemble a large response of unknown
-	// size in memory. Other streams must first compute the size of their responses (see watch_large.go).
+	// largeResponse lets one stream at a time build a large response in memory without knowing its size. Other streams
+	// measure their response first. They can then send it piece by piece, or reserve memory for it (see
+	// watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a semaphore that limits the total memory of large responses. A stream first computes the size of
 	// such a response. It then acquires that size from the semaphore, and only then assembles the response.

@@ -16,18 +16,17 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events. If a client accepts fragments, the server sends the events as it reads
-// them from the store. For other clients, etcd's protocol requires one response with all events:
+// One revision may have any number of events. If a client accepts fragments, the server sends the events in several
+// responses as it reads them from the store. For other clients, etcd's protocol requires a single response. There are
+// four cases:
 //
-//  1. Normally the server reads the events once, and assembles the response in memory. Only one stream at a
-//     time may do this.
-//  2. If another stream is already assembling a response, the server reads the events twice: once to measure
-//     the response, and once to send it in parts.
-//  3. With grpc-go, JSON or compression, a response cannot be sent in parts. Such a stream measures its
-//     response, and waits until there is room to assemble it in memory. Config.MaxWatchResponseBytes limits
-//     the total size of these responses.
-//  4. If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The
-//     client then lists the keys again. (A client of etcd would ask for the same events forever.)
+//   - Normally the server builds the response in memory. Only one stream at a time may do this.
+//   - Any other stream reads the events twice. The first pass measures the response, because a gRPC message begins with
+//     its length. The second pass sends that one message in parts, so it is never in memory as a whole.
+//   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
+//     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
+//   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then
+//     lists the keys again. (A client of etcd would ask for the same events forever.)
 //
 // In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
 
@@ -41,8 +40,9 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a compaction removed some PrevKvs after a response was measured. The response is
-	// then shorter than its measured size. The code Unavailable makes the client resume its watches.
+	// errResponseChanged means that a response cannot be completed, because it does not have the length that was
+	// announced for it. This happens if a compaction removes PrevKvs meanwhile. The code Unavailable makes the client
+	// resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -106,8 +106,8 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// eventEncoder returns a function that encodes events for w and passes each to emit. The returned function fails once
-// the server is stopping.
+// eventEncoder returns a callback for reading the events of a large revision. The callback encodes each event for w,
+// and calls emit with the result. It fails once the server is stopping.
 func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.isStopping() {
@@ -163,8 +163,8 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		// Start the response as late as possible. If a compaction makes the read fail before the first part is ready,
-		// the client then receives no partial response.
+		// Start the response only when its first part is ready. If a compaction interrupts the read before then, the
+		// watch can still be cancelled cleanly, because the client has not received half a message.
 		if out == nil {
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err

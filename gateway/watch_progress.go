@@ -41,9 +41,9 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is a copy of wantedRev that stays fixed until the watch has reported that revision. Waiting for
-	// wantedRev itself could delay the notification forever, because kube-apiserver's reads keep raising it. Only the
-	// stream's goroutine uses awaitedRev.
+	// awaitedRev is the revision that the next notification must reach. It stays fixed until then. A watch that chased
+	// wantedRev might never catch up, because each read by kube-apiserver can raise it. Only the stream's goroutine
+	// uses awaitedRev.
 	awaitedRev int64
 }
 
@@ -82,8 +82,8 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	}
 }
 
-// raiseWantedRev raises p.wantedRev to revision, unless p.wantedRev or p.reportedRev is already that high. It reports
-// whether it raised p.wantedRev. If so, the watch owes the client a progress notification.
+// raiseWantedRev notes that the client needs a progress notification at revision or later. It returns false if such a
+// notification is already pending, or if the watch has already reported that revision.
 func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
 		before := p.wantedRev.Load()
@@ -129,8 +129,8 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below visits every watch in ws.progressWatches. If there are n of them, a busy stream runs the loop only
-	// on about every nth call of pushProgress. This keeps the average cost of a call independent of n.
+	// The loop below is costly if there are many watches, so a busy stream usually skips it. With 100 watches, it runs
+	// the loop on about one call in 100. An idle stream runs it at once.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -196,8 +196,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is how many batches of events a busy stream sends between two checks of its progress ticker.
 const deliveriesPerTick = 16
 
-// handlePending sends the periodic progress notifications if they are due. It then returns, unless ws.woken is set. A
-// woken stream handles the client's new requests, and fails if the RPC has ended or the server is stopping.
+// handlePending does the stream's work between two deliveries of events. It sends the periodic progress notifications
+// that are due, and handles the client's new requests. It fails if the RPC has ended or the server is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -208,6 +208,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		default:
 		}
 	}
+	// A new request, the end of the RPC and the server's stop all set ws.woken.
 	if !ws.woken.Load() {
 		return nil
 	}
@@ -228,8 +229,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Try to answer the progress request before reading the next request. Otherwise the progress request could
-			// be merged with a later one, or dropped.
+			// Pause, so that serve can try to answer now. If the client's next request cancelled the last watch, for
+			// example, the answer would be lost. ws.wake makes the next call resume this loop.
 			ws.wake()
 			break
 		}
@@ -393,9 +394,9 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes limits the size of a watch response with several revisions. It keeps the response below 4 MiB, the
-// default limit of gRPC's clients. watchcache.Config.ChunkBytes cannot ensure this, because the watch cache only
-// estimates the size of each event's PrevKv.
+// maxMergedBytes keeps a watch response with several revisions below 4 MiB, the default limit of gRPC's clients. The
+// watch cache already limits each delivery (watchcache.Config.ChunkBytes). But it only estimates the sizes of PrevKvs,
+// so the real response can be larger.
 const maxMergedBytes = 3 << 20
 
 // sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.

@@ -90,9 +90,9 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the overloading clients would run on other machines. To imitate that, run them at idle
-	// priority, so that they take no CPU time from the server or the simulated nodes. Raise the priority of the nodes
-	// if the system permits it.
+	// In a real cluster, the clients would run on separate machines. Here they share the CPUs with the server, and
+	// waiting for a CPU would distort the latency that the simulated nodes measure. So the nodes get a high priority,
+	// if the system permits it. The overloading clients get only idle CPU time.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)

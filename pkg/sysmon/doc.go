@@ -5,10 +5,12 @@
 // polls until that write is synced to disk. In a server that serves kube-apiserver, this polling takes a sixth of the
 // server's CPU time.
 //
-// A monitor that stays awake uses less CPU, because it slows down to one poll every 10 ms, as in any busy program.
-// [KeepAwake] keeps the monitor awake by holding one P in a system call. The held P does not delay the garbage
-// collector, but it cannot run other goroutines. So when the load grows, KeepAwake releases the P within a quarter of a
-// second.
+// The cost comes from waking up: each wake-up resets the interval to 20 µs. In a busy program the monitor never sleeps,
+// and gradually backs off to one poll every 10 ms. [KeepAwake] imitates such a program by holding one P in a system
+// call, so that the Ps are never all idle.
+//
+// The held P does not delay the garbage collector, but it cannot run other goroutines. So when the load grows,
+// KeepAwake releases the P within a quarter of a second.
 //
 // BenchmarkSyscall measures the CPU time saved. A change in the Go runtime could end this saving, but would not affect
 // correctness.

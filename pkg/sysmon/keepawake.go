@@ -21,14 +21,15 @@ const (
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is the duration of the system call that holds a P. It must be below 10 ms. Otherwise the Go runtime's
-	// monitor thread (sysmon) takes the P back and resumes its fast polling.
+	// holdMillis is how long each system call of [KeepAwake] blocks. It must be below 10 ms. After that time, the
+	// runtime's monitor thread takes the P away from the call and resumes the fast polling that KeepAwake is meant to
+	// prevent.
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from sleeping. The monitor polls rapidly after
-// each wake-up, but slows down if it stays awake (see the package comment). While the server's load is moderate,
-// KeepAwake holds one P (logical processor) in a system call, which keeps the monitor awake.
+// KeepAwake saves the CPU time that the Go runtime's monitor thread spends on rapid polling after each wake-up. The
+// monitor goes to sleep only when all Ps (logical processors) are idle. So under moderate load, KeepAwake occupies one
+// P with a blocking system call. The monitor then stays awake, and backs off to slow polling.
 //
 // KeepAwake runs until ctx ends. writeCount must return the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {

@@ -23,9 +23,13 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join returns the key at a path below the prefix.
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns the path of a key's resource, such as "pods". The path has the same form as a result of [PathOf],
-// and is nil if the key is outside the prefix. isObject is false if nothing follows the path in the key, as in
-// /registry/pods. ResourceOf does not allocate.
+// ResourceOf returns the path of a key's resource below the prefix, and reports whether the key continues after that
+// path. It does not allocate. With the prefix /registry:
+//
+//	/registry/pods/shop/web             "pods", true
+//	/registry/services/specs/shop/web   "services/specs", true
+//	/registry/pods                      "pods", false
+//	/other/pods                         nil, false
 func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	n := len(p)
 	if n > 1 {
@@ -62,8 +66,10 @@ func (p Prefix) ResourcePath(key []byte) []byte {
 	return key[:n:n]
 }
 
-// ResourceName returns the name of the resource at path, which must be a result of ResourcePath. The name is in
-// the form that PathOf accepts.
+// ResourceName returns the name of the resource at path, such as "nodes" for "/registry/minions/". [PathOf] accepts
+// that name.
+//
+// REQUIRES: path is a result of ResourcePath.
 func (p Prefix) ResourceName(path string) string {
 	below := strings.Trim(strings.TrimPrefix(path, string(p)), "/")
 	for _, b := range builtinPaths {

@@ -7,9 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources assigns a number to each Kubernetes resource that a [Table] routes to a group other than core. All other
-// keys share the number [Other], so the set of numbers is fixed, whatever keys clients write. A Resources value is
-// immutable, and is safe for concurrent use.
+// Resources numbers Kubernetes resources, so that metrics can keep one counter for each. Only the resources that a
+// [Table] routes outside core get their own number. All other keys share [Other], so clients cannot add counters by
+// inventing keys. A Resources value is immutable, and is safe for concurrent use.
 type Resources struct {
 	table *Table
 	names []string

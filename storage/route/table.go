@@ -105,8 +105,8 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Remove the spare capacity of the range's start key. Table.Segments returns keys that alias it, and callers may
-	// append to those keys.
+	// Table.Segments hands this slice to its callers. Clip it, so that a caller's append makes a copy instead of
+	// writing into the shared array.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }

@@ -44,7 +44,8 @@ func appendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// grow allocates capacity for up to n elements if list is nil. n comes from the input, so it is capped at maxAhead.
+// grow preallocates room for n elements if list is nil. It caps n at maxAhead, so that a corrupt length in the input
+// cannot force a huge allocation.
 func grow[T any](list []T, n int) []T {
 	if list == nil {
 		return slices.Grow(list, min(n, maxAhead))
