@@ -344,8 +344,8 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// The write may have taken effect despite the error. If so, o.mod is now stale: the next write will
-			// conflict, and take the current mod revision from the response.
+			// The write may have taken effect anyway, leaving o.mod stale. That needs no repair: the next write
+			// conflicts, and retries with the current revision.
 			return 0, err
 		}
 		if t.Succeeded {

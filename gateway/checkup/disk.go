@@ -62,8 +62,7 @@ type diskLog struct {
 func (d *diskLog) maybeWarn(ctx context.Context, now time.Time, left, total uint64) {
 	level := diskLevel(left, total)
 	if level == Good {
-		// Clear the warning only if the level would still be Good with 10% less free space. This keeps the warning
-		// from flapping around the threshold.
+		// Clear the warning only once the free space is about 10% above the threshold, so that it does not flap.
 		if d.level != Good && total > 0 && diskLevel(left-left/10, total) == Good {
 			d.logger.InfoContext(ctx, "the disk has enough free space again", "free_bytes", left, "total_bytes", total)
 			d.level = Good

@@ -172,8 +172,10 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 }
 
 // p99 returns the 99th percentile of the observations made between two samples of a histogram, or 0 if there are none.
-// It ignores the slowest 1% or the slowest minOutliers observations, whichever is more. The result is rounded up to a
-// bucket's bound, and capped at the last finite bound.
+// The result is rounded up to a bucket's bound, and capped at the last finite bound.
+//
+// With few observations, a single slow one would decide the result. So up to minOutliers observations may lie above the
+// result, even if they are more than 1%.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

@@ -40,8 +40,8 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To hold the URL query parameters of the same names. The field Of selects objects or keys (see
-	// scopeOf), and is empty for all objects. The fields From and To bound the period.
+	// Of, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. The first selects the
+	// objects or keys, and is empty for all objects (see scopeOf). The other two bound the period.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -311,8 +311,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next page, which shows older changes, start at nextRev. If nextRev equals newestRev, the start
-// of the current page, then the next page starts one revision earlier.
+// continueAt makes the next, older page start at nextRev, and ensures that paging advances. newestRev is the revision
+// at the top of the current page.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
 		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of

@@ -166,8 +166,8 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// If name contains a slash, list a folder instead of the key. The folder's name ends at the first slash, not
-	// counting a leading one.
+	// name is relative to the current folder. Show a key in a subfolder as that subfolder: "shop/web" becomes "shop/".
+	// A leading slash is part of the name, so "/registry/pods" becomes "/registry/".
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true
@@ -183,8 +183,8 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the number of a folder's keys that are counted between two checks of the time limit, countTime. The
-	// first check also comes after that many keys, so a small folder is always counted in full.
+	// fewKeys is the interval, in keys, at which the count of a folder checks the time limit. A folder with no more
+	// keys than this is always counted in full.
 	fewKeys = 250
 )
 
@@ -227,8 +227,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits how many keys listAt skips one by one inside a folder that it has already listed. If the
-// folder has more keys, listAt stops reading, and starts a new read at the first key after the folder.
+// maxSkipped limits the keys that listAt reads in vain. A subfolder needs only one row, so its other keys are skipped.
+// After this many, listAt starts a new read past the subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

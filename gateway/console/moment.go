@@ -46,7 +46,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: use [console.parseStart] for the start of a period, because a zero start means the beginning of the history.
+// NB: as the start of a period, that zero would be misread as the beginning of the history. Use [console.parseStart]
+// for a start.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil

@@ -43,8 +43,8 @@ const (
 	// ReadPointReceived is when the sequencer has told a read which revision to read at. This revision is the read
 	// point.
 	ReadPointReceived
-	// Ready marks the end of a request's wait for this member to apply a revision. A read waits for the revision that
-	// the sequencer told it to read at. A forwarded write waits for the revision in the sequencer's answer.
+	// Ready is when this member has applied the revision that the request needs. For a read, that is the read point.
+	// For a forwarded write, it is the revision in the sequencer's answer.
 	Ready
 	Reading
 	Read

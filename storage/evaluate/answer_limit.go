@@ -12,9 +12,10 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 type maxAnswerKey struct{}
 
 // WithMaxAnswer limits the size of the keys and values in an answer. A request that exceeds the limit fails with
-// ErrAnswerTooLong. Sorted or filtered ranges are exempt, unless they are part of a write.
+// ErrAnswerTooLong.
 //
-// The limit lets a caller switch to streaming for a long read, or refuse a write whose answer cannot be delivered.
+// For a write, the limit refuses an answer that could not be delivered. For a read, it tells the caller to switch to
+// streaming. Sorted or filtered reads cannot be streamed, so they are exempt.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

@@ -10,16 +10,16 @@ import (
 )
 
 // A request may delete any number of keys. Its evaluation must still be short, because other requests wait for it. So
-// evaluation deletes at most Limits.Listed keys one by one. If there are more:
+// evaluation deletes at most Limits.Listed keys one by one. A larger delete is logged as a range or a lease
+// (mvcc.BulkDelete). It still needs the number of its keys, so they are counted outside of evaluation:
 //
 //  1. Do returns an UncountedError. The request had no effect.
 //  2. The caller counts the keys (UncountedError.Count) while the group serves other requests. It
 //     then retries with the counts in the context.
-//  3. Evaluation corrects the counts for any changes made meanwhile, and produces an effect that does
-//     not list its keys (mvcc.BulkDelete).
-//  4. If step 3 would have to examine too many changes, the request returns to step 1. Counting is usually
-//     faster the next time, which leaves fewer changes for step 3. After several attempts, step 3 is also
-//     allowed to examine more changes (keyCount.recountLimit).
+//  3. Evaluation corrects the counts for any changes made meanwhile, and produces the BulkDelete.
+//
+// If too much has changed meanwhile, the request starts over. The next count usually reads only those changes, so it is
+// faster and falls less far behind. Later attempts also tolerate more changes (keyCount.recountLimit).
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -39,9 +39,9 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how many changes [request.recount] may examine to bring the key count up to date. After the
-// first few attempts to count, each further attempt doubles the limit. With a fixed limit, a steady stream of writes
-// could keep the delete request from ever succeeding.
+// recountLimit returns how many changes a bulk delete tolerates between the counting of its keys and its evaluation.
+// With more changes, it must count again. The limit grows after repeated attempts, so that a steady stream of writes
+// does not starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -80,8 +80,8 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the keys that the request would delete. If the request is a retry, the result also includes the
-// earlier counts that ctx carries (see [Counts.With]).
+// Count counts the keys that the failed request would delete. Pass the result to the retry with [Counts.With]. If ctx
+// carries counts from an earlier attempt, Count keeps those that need no update.
 func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
@@ -99,10 +99,10 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] skipped a group. A group cannot count its keys while it is applying
-// a large write or a compaction ([mvcc.ErrUnsettled]).
+// Unsettled reports whether a group was too busy to count its keys, because it was applying a large write or a
+// compaction. If so, the caller should pause before it retries the delete.
 //
-// REQUIRES: the second argument is the result of u.Count(ctx).
+// REQUIRES: counts is the result of u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
 	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
@@ -124,9 +124,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the length of the scan that finds the keys to delete. Its unit is the scan's periodic calls
-	// of ctx.Err (see boundedContext). Limiting the number of keys found would not be enough, because the scan may have
-	// to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the scan that finds the keys to delete. A scan checks its context every 1024 rows, so it
+	// gives up after about 17,000 rows (see boundedContext). A limit on the keys found would not be enough, because the
+	// scan may have to skip many deleted keys that are still on disk.
 	maxScanChecks = 16
 )
 
@@ -139,8 +139,8 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Always allow a few individual deletes, even if the request has already reached Limits.Listed. Otherwise every
-	// further range, however small, would become a BulkDelete.
+	// Each change so far has used up one of the Limits.Listed keys that a log entry may name. But always allow a few
+	// more. Otherwise every further range, however small, would become a BulkDelete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -193,7 +193,7 @@ func (r *request) countFirst() error {
 	}
 	var need []*keyCount
 	for _, span := range spans {
-		more, _, err := r.countAll(mvcc.Selection{Span: span})
+		more, _, err := r.lookUpCounts(mvcc.Selection{Span: span})
 		if err != nil {
 			return err
 		}
@@ -222,10 +222,10 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk bulk-deletes the keys that match sel, and returns their count. The keys must have been counted beforehand.
-// If the count is unknown, deleteBulk deletes nothing and returns an [*UncountedError].
+// deleteBulk bulk-deletes the keys that match sel, and returns their number. Counting is too slow to do here, so the
+// first attempt deletes nothing and returns an [*UncountedError]. The caller of Do then counts the keys and retries.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
-	need, found, err := r.countAll(sel)
+	need, found, err := r.lookUpCounts(sel)
 	if err != nil {
 		return 0, err
 	}
@@ -239,11 +239,11 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// countAll looks up how many keys sel matches in each store, using the counts from earlier attempts at the request. It
-// returns two lists:
-//   - the counts that are still unknown, one per store. The caller must count those keys.
+// lookUpCounts finds the number of keys that sel matches in each store. It does not scan them, but relies on the counts
+// that the caller of Do passed with its retry. It returns two lists:
+//   - the counts that are missing or too old. The request must ask for them with an [*UncountedError].
 //   - a BulkDelete for each store that is known to have matching keys, in key order.
-func (r *request) countAll(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
+func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
 			continue
@@ -284,8 +284,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the keys with unapplied changes before reading the store. This order misses no key, because a key leaves
-	// the overlay only after the store has it (see workingState.scan).
+	// Find the keys that changed since the count. Look at the changes in flight first, and at the store second. A
+	// change that is applied in between then shows up at least once (see workingState.scan).
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -309,8 +309,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. It stays valid, because the request's other changes do not touch the
-	// counted keys (see mustList).
+	// Cache the count for the rest of the request. The request cannot make it stale: if it also changes a key in the
+	// range, it deletes the range key by key instead (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -338,8 +338,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete covers the version of key with the given mod revision. If the
-// result depends on that version's lease, deletedInBulk calls readHead to get the version's metadata.
+// deletedInBulk reports whether an unapplied BulkDelete removes the version of key that was written at revision mod.
+// Some bulk deletes remove only the keys of one lease. For those, it calls readHead to learn the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

@@ -7,12 +7,13 @@
 // An entry is in flight from its proposal to raft until it is applied. A write is evaluated against the group's applied
 // state (storage/mvcc), overlaid with the effects in flight.
 //
-// A request that changes a key takes the next revision only once the request can no longer fail. This ensures
-// that no revision is skipped. Until then the request is evaluated with a provisional revision.
+// A request that took a revision and then failed would leave a gap in the revisions. So a write is evaluated with a
+// provisional revision, and takes the real one when it can no longer fail.
 //
-// A MultiGroup evaluates the requests that involve several groups. Either their keys are in several groups (see Needs),
-// or they use a lease that involves other groups (see ErrMultiGroup). A MultiGroup reads the states of all groups
-// (storage/keyspace). While it evaluates, the affected groups are on hold: they evaluate no other requests.
+// A MultiGroup evaluates the requests that involve several groups (see Needs and ErrMultiGroup). One example is a
+// transaction with keys in two groups. Another is the revocation of a lease with keys outside core, because core holds
+// the lease itself. A MultiGroup reads the states of all groups (storage/keyspace). While it evaluates, the affected
+// groups are on hold: they evaluate no other requests.
 //
 // The package also answers reads, from the applied state at one revision.
 //

@@ -78,8 +78,8 @@ type Limits struct {
 	TooLarge error
 	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit.
 	//
-	// Above the limit, Do returns an [*UncountedError]. The caller must then count the keys and retry. The retry is
-	// logged as a bulk delete, which names only a key range or a lease (see bulk.go).
+	// A larger delete is logged as a key range or a lease, with the number of its keys. Do returns an [*UncountedError]
+	// to ask for that number, and the caller passes it in the context of a retry (see bulk.go).
 	Listed int
 }
 
@@ -122,12 +122,12 @@ func (e *Evaluator) Begin(dst []byte) {
 // Len returns the current size of the entry, including the bytes passed to Begin.
 func (e *Evaluator) Len() int { return len(e.effects.Bytes()) }
 
-// Seal ends the entry and returns its encoding, or false if the entry has no effects. An empty entry is discarded.
-// prefix must be the length of the slice passed to Begin.
-func (e *Evaluator) Seal(prefix int) (encoded []byte, ok bool) {
+// Seal ends the entry and returns its encoding. If the entry has no effects, Seal discards it and returns false.
+// headerLen is the number of bytes that were passed to Begin. They do not count as effects.
+func (e *Evaluator) Seal(headerLen int) (encoded []byte, ok bool) {
 	encoded = e.effects.Bytes()
 	e.effects = nil
-	if len(encoded) == prefix {
+	if len(encoded) == headerLen {
 		e.entries = e.entries[:len(e.entries)-1]
 		return nil, false
 	}
@@ -176,8 +176,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// This group must join the lease before it attaches keys (see [Leases.Joined]). Joining changes the core group,
-		// so it requires a [MultiGroup]. If the group has joined, the lease is known to exist.
+		// Core must first record that this group has keys of the lease, and only a [MultiGroup] can write to both
+		// groups. A revocation removes that record, so the record also proves that the lease exists.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -223,8 +223,8 @@ func (e *Evaluator) recordTime() {
 // grow implements [scope]. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// advanceRevision implements [scope]. It panics, because an Evaluator never skips revisions. Only a migration's
-// [Mirror] request does so, and a [MultiGroup] evaluates that request.
+// advanceRevision implements [scope]. It is never called: only a migration skips revisions, and its requests go to a
+// [MultiGroup].
 func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
@@ -232,8 +232,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It has nothing to record, because an Evaluator revokes a lease only if no group other
-// than core uses it (see mayRevoke).
+// revoked implements [scope]. The method exists to clear core's record of the other groups that use a lease. An
+// Evaluator revokes only leases that have no such record (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns is a list of changed keys, divided into sorted runs for binary search. A range delete or a lease revocation
-// adds one long run.
+// keyRuns lists the keys that a request or a log entry has changed, and finds those in a given range. The list as a
+// whole is unsorted. But keys often arrive in order, as in a range delete, so each ascending run gets a binary search.
 type keyRuns struct {
 	keys []string
 	// starts holds the index at which each sorted run begins.

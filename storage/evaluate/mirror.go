@@ -32,8 +32,9 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. A lease that still has keys in this
-	// cluster is not revoked by this request. Its keys must remain until the revision that deleted them is mirrored.
+	// Revokes lists the leases that were revoked or have expired at the source. This cluster may lag behind, and still
+	// have keys attached to such a lease. The revocation is then ignored, because the keys must be deleted at the same
+	// revision as at the source.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -198,12 +199,12 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions reserves revisions for a [Mirror] request, so that the copied revisions are not published
-// before they are applied. It reserves the request's last revision. If the request changes keys, it also reserves the
-// revision of the first change.
+// reserveMirroredRevisions keeps a [Mirror] request's revisions from being published before they are applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
+		// Reserving the first change also holds back all later ones.
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
+	// Reserve the last revision too, so that new revisions continue from there.
 	r.s.cfg.NextAt(r.jumpTo)
 }

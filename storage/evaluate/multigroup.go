@@ -16,14 +16,15 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// The core group, and every other group that a batch touches, must be on hold: they must have nothing in flight and
-// evaluate no other requests. The caller must keep them on hold until the batch is applied.
+// It cannot see the unapplied changes of a group's own [Evaluator]. So the caller must put each group of a batch on
+// hold: stop its Evaluator, and wait until it has nothing in flight. This always includes core, which holds the leases
+// and commits the batch. The hold must last until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined holds this batch's updates to Leases.Groups. It maps a lease ID to all groups that may attach keys to the
-	// lease, except the core group. Leases whose groups are unchanged have no entry.
+	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps a lease ID to the
+	// complete new list, which likewise omits core.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -58,9 +59,9 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: evaluate the batch at the newest revision that clients can see, although it may differ from the greatest
-		// applied revision (m.base). The difference is harmless: the revisions between the two changed only groups that
-		// the batch does not touch.
+		// NB: answers must not report a revision that clients cannot see yet. So start from the visible revision, even
+		// if a group has applied a later one (m.base). The batch still sees the same data: the revisions between the
+		// two changed only groups that it does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()

@@ -18,8 +18,8 @@ type Router interface {
 //   - for a [Mirror], which copies changes from another cluster, all groups.
 //   - for any other request, the core group.
 //
-// NB: the first put that uses a lease in a group also touches the core group, which must record that use (see
-// [Leases]). Needs does not detect this case. Evaluating the put returns ErrMultiGroup.
+// NB: the result can lack core. When a group gets its first key of a lease, core must record that (see [Leases]). Only
+// evaluation finds this out. It returns ErrMultiGroup, and the caller retries the put with a [MultiGroup].
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

@@ -115,8 +115,8 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is a shared deletion marker. If a BulkDelete has deleted a key's newest unapplied version,
-	// [workingState.unapplied] returns this marker instead.
+	// tombstone stands in for any key that was put and then bulk-deleted, while neither change is applied yet. A
+	// BulkDelete leaves no marker for each key, so [workingState.unapplied] returns this one.
 	tombstone *version
 }
 

@@ -20,13 +20,13 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision, or 0 if the request has changed no key. The first change sets a provisional
-	// revision, higher than any that the request can see. takeRevision later replaces it with the final revision.
+	// main is the request's revision, or 0 while it has changed no key. It is provisional until takeRevision, because a
+	// request that fails must not use up a revision. The provisional value is above any that the request can read.
 	//
 	// A [Mirror] request leaves this field at 0, because each change keeps its revision from the source cluster.
 	main int64
-	// jumpTo is the store's revision after a [Mirror] request has copied changes from another cluster. It is 0 unless
-	// such a request raises the revision.
+	// jumpTo is the revision to which a [Mirror] request advances the store. It is 0 for other requests, and for a
+	// Mirror that brings no new revision.
 	jumpTo  int64
 	changes []change
 	// size is the approximate encoded size of the changes.
@@ -40,8 +40,8 @@ type request struct {
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the operations that a transaction runs, including those of nested transactions. It is set only if the
-	// transaction may need an [mvcc.BulkDelete].
+	// ops lists the operations that a transaction runs, including nested ones. A range delete consults it to decide
+	// whether it can be a bulk delete (see mustList). It is nil if that question cannot arise.
 	ops []Op
 	// counts caches the number of keys that each of the request's bulk deletes removes (see request.recount).
 	counts Counts
@@ -77,9 +77,9 @@ func (r *request) forget() {
 // already have taken the next revision.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: Config.Next can return less than provisionalRev. That happens if this member still acts as the sequencer, but
-	// has already applied changes from its successor. The request's log entry will then be dropped, so its revision
-	// does not matter.
+	// NB: a deposed sequencer may already have applied its successor's changes, so Config.Next can return a revision
+	// that is in use. The log entry will be dropped in that case. max only keeps the revisions in order, so that
+	// noteRevisions does not panic.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -112,9 +112,9 @@ func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so report revision r.main-1. That revision may belong to a
-		// write in another group. It is still safe to report: once clients can see r.main, they can see all earlier
-		// revisions.
+		// This op ran before the transaction's first change, so it reports the revision just before the transaction's
+		// own. Another group may still be applying that revision. That is safe: by the time clients can see the
+		// transaction, they can see all earlier revisions.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != provisionalRev {
@@ -193,8 +193,8 @@ func (r *request) tombstone() *version {
 	return r.deleted
 }
 
-// scanContext returns the context to use for a long scan. It wraps the request's context, so that each check for
-// cancellation also calls Config.Meanwhile, the callback for urgent work.
+// scanContext returns the context for a long scan. The scan blocks the group's loop, which must still handle raft's
+// ticks and messages. A scan checks its context regularly, so this context uses each check to call Config.Meanwhile.
 func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx

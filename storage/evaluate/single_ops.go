@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// If the request is being retried, an earlier attempt has found too many keys to delete one by one. So skip
-		// listSome, and leave err set to errMany.
+		// Try to list the keys, unless the context carries key counts. Those show that an earlier attempt has already
+		// found too many keys. In both cases, errMany asks the caller for a bulk delete.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -210,8 +210,8 @@ func (r *request) checkRange(g *Range) error {
 	// A read at an explicit revision sees only applied changes. So it must wait if a change at or below that revision
 	// is still in flight.
 	//
-	// It is enough to check this evaluator's own changes. No other [Evaluator] or [MultiGroup] can have changes in
-	// flight in the groups that the request reads.
+	// Only our own changes can be in flight here. A group's [Evaluator] and the [MultiGroup] take turns, and each
+	// starts only when the other's changes are applied.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -258,9 +258,9 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with MinMod and MinCreate lowered, so that they do not exclude the keys that this request
-// has written. Those keys still have the provisional revision r.main, which may be lower than their final revision.
-// [deferredFilter.finish] applies the original filters once the final revision is known.
+// loosen relaxes the minimum revisions of g, a read that follows a write in the same transaction. The written keys have
+// only a provisional revision so far, such as 10. MinMod 11 would drop them, although their final revision may be 12.
+// [deferredFilter.finish] later applies the original filters. loosen returns a copy of g.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)

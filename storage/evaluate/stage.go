@@ -57,8 +57,8 @@ type scope interface {
 	// The core method returns the buffer for the core group's encoded effects. These effects change leases, the
 	// compacted revision and internal tables (see [Records]).
 	core() *mvcc.Effects
-	// The method revoked tells the [scope] that a lease's revocation has been encoded. The scope can then record that
-	// the lease no longer has keys in any group.
+	// revoked is called after a lease's revocation has been added to the effects. It clears core's record of the groups
+	// that have keys of the lease.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
@@ -86,8 +86,8 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the latest revision that this stage has assigned. For an [Evaluator], it starts at the state's applied
-	// revision. For a [MultiGroup], it starts at Config.Present, the latest revision that clients can see.
+	// newest is the revision of the last change that was evaluated here. It starts at the applied revision, except in a
+	// batch of multi-group requests (see [MultiGroup.Begin]).
 	newest int64
 	// base is used only by a [MultiGroup], and is 0 in an [Evaluator]. It is the highest applied revision of all groups
 	// at the start of the current batch (see [MultiGroup.Begin]).
@@ -164,13 +164,11 @@ func (s *stage) step() {
 	}
 }
 
-// yield calls Config.Meanwhile, which lets the evaluator's caller do urgent work.
-//
-// If Config.Meanwhile panics, s.yielding stays set. request.evaluate then knows that the panic did not come from the
-// request, and does not recover from it.
+// yield pauses a long evaluation for urgent work, such as raft's heartbeats (see Config.Meanwhile).
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()
+	// NB: do not defer this. After a panic, the flag tells request.evaluate that the request is not to blame.
 	s.yielding = false
 }
 
