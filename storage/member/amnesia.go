@@ -13,11 +13,11 @@ import (
 // amnesiaGuard keeps a member that has lost its data from taking part in raft. Such a member has forgotten its votes
 // and the writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// An initial member with an empty raft log is either new or has lost its data. So it drops all raft messages until
-// enough peers confirm that it has never served clients. Peers that assign keys to groups differently do not count.
+// An initial member with an empty raft log cannot tell whether it is new or has lost its data. Its peers can, because
+// each member publishes its client URLs before it serves (see [hasServed]). So the member drops all raft messages until
+// [amnesiaGuard.confirm] has established that it is new.
 //
-// During startup, checkNew and checkRestored also ask the peers whether this member has served clients. Those checks
-// are not enough, because they let the member start if no peer answers.
+// checkNew and checkRestored make a similar check during startup, but they let the member start if no peer answers.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -41,17 +41,16 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm makes this member drop raft messages if it may have lost its data (see [amnesiaGuard.looksNew]). The member
-// accepts messages again once enough peers confirm that it has never served clients, and so had no data to lose.
+// arm makes this member drop raft messages if it may have lost its data (see [amnesiaGuard.looksNew]).
+// [amnesiaGuard.confirm] ends this state.
 //
 // REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog blocks until this member's raft log holds a term or an entry. Only an initial member of a multi-member
-// cluster has to wait (see [amnesiaGuard.looksNew]).
+// awaitUsedLog blocks while this member looks new because its raft log is empty (see [amnesiaGuard.looksNew]).
 //
-// Call it before publishing the member's client URLs, because peers take published URLs as proof that the member has
-// had data. A member that published them and then restarted with an empty log would seem to have lost its data.
+// Call it before publishing the member's client URLs. If the member restarted with published URLs and an empty log, it
+// would be stopped for having lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -59,8 +58,9 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member, whose raft log is empty, is really new. If the member has served clients
-// before, it has lost its data and is stopped. After an error, the caller must call confirm again.
+// confirm asks a peer whether this member's raft log is empty because the member is new. If the peer remembers that
+// this member has served clients, the data is lost, and confirm stops this member. After an error, the caller must call
+// confirm again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -81,9 +81,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// This member and the peer assign keys to groups differently, so one of them has the wrong flags. Only a
-		// running cluster can settle which one, and the peer knows of no member that has served clients. So do not stop
-		// this member. Return an error, which makes the caller ask again.
+		// Either this member or the peer has the wrong flags, so the peer's answer does not count. The cluster has not
+		// served clients yet, so we cannot tell which of the two is wrong. Keep running, and let the caller ask again.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
 				"peer", FormatID(other), "error", mismatch)
@@ -92,9 +91,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that this member is new, but the peer may have lost its data too. If the peer knows of any
-		// member that has served clients, the peer still has its data, so trust it. Otherwise wait for more
-		// confirmations, until they form a quorum together with this member.
+		// The peer says that we are new, but it may have lost its data too. If it remembers that any member has served
+		// clients, it still has its data, and its word is enough. Otherwise a quorum must agree, counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
@@ -102,11 +100,10 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		return errors.New("this member has an empty raft log, and is waiting for more peers to confirm " +
 			"that it is new and has not lost its data")
 	case g.unconfirmed.Load():
-		// The peer knows that this member has served clients, yet this member's raft log is empty. So this member has
-		// lost its data.
+		// The peer remembers that we have served clients, yet our raft log is empty. So we have lost our data.
 		//
-		// NB: g.unconfirmed is checked again here, because other peers may have confirmed this member as new during the
-		// call to this peer.
+		// NB: this case checks g.unconfirmed again. We may have been confirmed as new during the call, and begun to
+		// serve. That would explain the peer's answer.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

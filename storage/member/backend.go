@@ -54,8 +54,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of this group's last completed multi-group change, as of the group's latest fence. A fence is
-	// the log entry that begins a sequencer's epoch.
+	// completed is the ID of the last multi-group change that this group had applied when its current epoch began.
+	// checkNotHalfRestored uses it to detect that the group is ahead of core.
 	completed atomic.Uint64
 }
 
@@ -137,9 +137,9 @@ func (be *backend) stores() []*mvcc.Store {
 	return stores
 }
 
-// maxCompacted returns the highest compacted revision among the groups' stores and the member's combined key space.
-// Versions below that revision may be missing.
+// maxCompacted returns the revision below which versions may be missing on this member.
 func (be *backend) maxCompacted() int64 {
+	// The key space can be ahead of its stores: it refuses old reads before a raft snapshot is installed.
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())

@@ -115,26 +115,26 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision only after the state's files are linked. Any compaction that has deleted
-		// versions from these files is then at or below c.Compacted.
+		// Read the compacted revision only now that the checkpoint exists. An earlier value could miss a compaction,
+		// and the backup would claim versions that it lacks.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
-		// Discard the checkpoint and try again. Either a compaction has passed c.Revision, or the files may contain
-		// bulk deletes (see maxBulkTries).
+		// Discard the checkpoint and try again. Either c.Revision has been compacted, or the checkpoint may hold an
+		// unfinished bulk delete, which older releases restore incorrectly.
 		if err := c.remove(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// maxBulkTries is how many times a backup tries to take a checkpoint without bulk deletes, before it accepts one that
-// has them.
+// maxBulkTries limits the attempts to take a checkpoint while no bulk delete is still writing its tombstones. After
+// that many, the backup accepts an unfinished bulk delete.
 //
-// Older releases restore such a checkpoint incorrectly: the bulk deletes stay active, and also delete keys that are
-// written later. This release removes the bulk deletes during the restore ([mvcc.Adopt]).
+// The retries help only older releases. If they restore an unfinished bulk delete, it also deletes keys that are
+// written later. This release removes it during the restore ([mvcc.Adopt]).
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -27,18 +27,16 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds a revision and its timestamp in Unix milliseconds. The revision is the newest one at or below
-	// backup.Mark.Revision that has a timestamp.
+	// Moment is the newest timestamped revision up to the Mark's revision, and its time in Unix milliseconds.
 	//
-	// Moment detects diverged revisions when the other fields are equal, and does so even after a compaction. Revisions
-	// diverge when two clusters are restored from the same backup, or when a cluster is rolled back.
+	// Two clusters that were restored from one backup use the same revision numbers, but at different times. So does a
+	// cluster before and after a rollback. The timestamp tells them apart, even after a compaction.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters at the time when the [backup.Mark] was made. It detects a later restart with
-	// --force-new-cluster, which may lose changes from before the Mark's revision in any group. checkMark assumes such
-	// a restart if more than half of these voters have been removed.
+	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
+	// --force-new-cluster.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases is a position in the member's [leaseJournal]. The next call of WriteChanges reads lease changes from
-	// there. checkMark ignores this field, because it says nothing about whether revisions have diverged.
+	// Leases is the position in the [leaseJournal] at which the next change set continues. Unlike the other fields, it
+	// does not identify the cluster, so checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -48,8 +46,7 @@ type lineage struct {
 // The Mark also stores journalPos, a position in the [leaseJournal]. The next change set lists only the lease changes
 // after that position.
 //
-// REQUIRES: the caller got journalPos before it chose rev. Otherwise the backups would miss the lease changes in
-// between.
+// REQUIRES: the caller got journalPos before it chose rev. A later position could skip lease changes made after rev.
 //
 // REQUIRES: all groups have applied their changes up to rev.
 //
@@ -110,6 +107,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
+	// --force-new-cluster removes all other voters, and may lose changes that the backup already has. Assume that it
+	// was used if more than half of the Mark's voters have been removed.
 	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}
@@ -143,10 +142,11 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 // WriteChanges writes the changes since the given [backup.Mark] to out. They include every write acknowledged before
 // the call.
 //
-// If some of the changes have been compacted, WriteChanges returns mvcc.ErrCompacted. With allowGap, it instead writes
-// what remains, and sets [backup.ChangesHead.Gap].
+// It returns ErrDiverged if the Mark does not match this cluster's revisions, and mvcc.ErrCompacted if some of the
+// changes have been compacted. In both cases it has written nothing.
 //
-// Nothing has been written to out if the error is mvcc.ErrCompacted or ErrDiverged.
+// With allowGap, a compaction is no error. WriteChanges then writes the versions that have survived the compaction, and
+// sets [backup.ChangesHead.Gap].
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -198,8 +198,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// backupState may return lease changes that were made after head.To, the end of this change set. The next change
-	// set starts at head.To, so it repeats those lease changes. That is harmless.
+	// Leases have no revisions, so this change set may include lease changes that are newer than head.To. The next set
+	// repeats them. That is harmless, because applying a lease change is idempotent.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

@@ -81,8 +81,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 
 // checkNewTimeout is how long a member looks for an existing cluster when it first starts.
 //
-// The timeout is short, as in etcd, because a member of a new cluster often waits for all of it. Its peers are still
-// starting: they accept connections, but cannot answer yet.
+// It is short, as in etcd, because it often expires in a new cluster. Peers that are still starting accept connections,
+// but cannot answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first
@@ -109,8 +109,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// Check whether this member should join the running cluster instead of forming a new one. The check is needed if
-	// the cluster's ID does not match the flags, or if the cluster does not list this member.
+	// The peer that answered is not in the cluster that our flags describe: it has another cluster ID, or does not list
+	// us. Perhaps the operator meant us to join the peer's cluster, and forgot --initial-cluster-state=existing.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
@@ -130,8 +130,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// A member with the same peer URL has already served clients in the running cluster. So the operator is not
-			// adding this member to that cluster. Assume that a new cluster is replacing the running one.
+			// Our peer URL belongs to a member that has already served clients. A newly added member would not have
+			// served yet, so we are not meant to join. Assume that a new cluster is replacing the running one.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -143,8 +143,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// This member and at least one other initial member are unknown to the running cluster. They may really be
-		// forming a new cluster. One misconfigured member must not keep them from starting.
+		// Another member in --initial-cluster is not in the running cluster either. So we may really be forming a new
+		// cluster, and the peer that answered may be the misconfigured one. It must not keep us from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",

@@ -10,12 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. With these offsets, this member can tell the current
-// time on another member, and compare it with a timestamp from that member. Members exchange their times when
-// they connect, and again at every tokenKeyInterval.
+// clocks tracks the offsets of the other members' clocks. An auth token expires by the clock of the member that issued
+// it, so checking a token needs that member's time. Members exchange their times when they connect, and then
+// periodically.
 //
-// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the
-// offsets stay valid if a wall clock is adjusted.
+// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the offsets stay
+// valid if a wall clock is adjusted.
 type clocks struct {
 	*env
 	network *network

@@ -57,10 +57,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Tell each group's store to compact, even if reads below rev are already refused. Restoring a snapshot can
-		// make such reads fail (see Space.RaiseFloor) without compacting the stores.
+		// A compaction has two steps: refusing reads below rev, and compacting the stores. A raft snapshot may have
+		// done the first step already (see Space.RaiseFloor), but the second is still needed.
 		//
-		// c.mu is held, so [compactions.lastEffective] never sees only some of the stores updated.
+		// Holding c.mu makes [compactions.lastEffective] see all stores change at once.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -100,8 +100,9 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Some members have a different compacted revision, so their checksums are not comparable. For these members,
-		// compare only the live keys. If there is still no agreeing majority, start over and wait for all members.
+		// Members with a different compacted revision have incomparable checksums, so compare their live keys instead.
+		// compareAt assumed that they agree, and may have stopped early. If no majority agrees after all, compare once
+		// more, and wait for every member's checksum.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -147,15 +148,15 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// The other members get twice the time that this member took to hash, plus the request timeout. They started
-	// together with this member, so the timer covers only the time that remains.
+	// Allow the other members twice our own hashing time, plus the request timeout. They started when we did, so one
+	// hashing time has already passed.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Collect hashes until minAgreeing members agree, including this member. If another member has a different
-	// compacted revision, its hash is not comparable. Assume for now that it agrees; compareLive checks it later.
+	// Collect hashes until minAgreeing members agree, including this one. Optimistically count the members with a
+	// different compacted revision too. The caller checks those afterwards, by comparing only their live keys.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

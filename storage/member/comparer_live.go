@@ -54,7 +54,8 @@ func (cp *comparer) compareLive(
 		return c, nil
 	}
 	agreeing := c.Compared
-	// If no checksum has a majority, also ask the tied members for checksums of their live keys, to break the tie.
+	// The first comparison, which covered old versions too, found no majority. The members in ids could break the tie,
+	// but can be compared only by their live keys. So compare everyone by live keys.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
@@ -75,16 +76,16 @@ func (cp *comparer) compareLive(
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			// The other member's compacted revision is above the cluster's current revision, so its data is wrong.
-			// Record a hash that cannot match.
+			// The other member sent no hash, because it has compacted a revision that the cluster has not even reached.
+			// Its data must be wrong. Make up a mismatching hash, so that it is reported as different.
 			hashes[id] = ^own.Hash
 		}
 	}
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The checksums are still tied. Either a member did not answer, or the comparison of live keys outvoted none of
-		// the tied members.
+		// The live keys did not break the tie, so keep the first result. Either a member did not answer, or the tied
+		// members all have the majority's live keys.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

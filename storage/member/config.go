@@ -133,8 +133,8 @@ const (
 	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's memtable. It applies only if
 	// the logs are stored in Pebble.
 	//
-	// The state's memtable is smaller, so it is flushed first. That flush truncates the logs, which deletes most log
-	// entries before they leave the memtable.
+	// The larger size keeps most log entries from ever being written to sstables. The state is flushed first, and the
+	// logs are then truncated while their entries are still in memory.
 	logMemTables = 2
 )
 

@@ -199,10 +199,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind gives a new directory its identity, and stores that identity durably. The identity must be complete.
+// Bind durably stores an identity in a new directory, or checks the identity of an existing one.
 //
-// If the directory already has an identity, Bind only checks that the non-zero fields of the argument match the stored
-// identity. The check ignores Voters and Joined: as in etcd, the initial members matter only at the first start.
+// For a new directory, want must be complete. For an existing one, Bind checks only the name, IDs and routes, and skips
+// those that are unset in want. As in etcd, the initial members matter only at the first start.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -277,8 +277,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// raft/ exists but is empty, so it may be just a mount point. The raft logs could then still be in their old
-	// location, log/. Report that they are in raft/ only if log/ is empty too.
+	// An empty raft/ may be just a mount point. Use the old location, log/, if it has data, and raft/ otherwise.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -341,11 +340,10 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/. Newer formats keep them in raft/. So raft/ is
-		// allowed to be missing while the Pebble database exists.
+		// Newer formats keep the raft logs in raft/, but it may be missing while the logs are still in Pebble, in log/.
 		//
-		// An empty log/ is usually just a mount point, not a database. The exception is a joining member before its
-		// first start: its log/ and state/ are both empty.
+		// log/ counts as a Pebble database if it has files. It also counts if state/ is empty, as on a joining member
+		// before its first start. Otherwise it is just a mount point.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -491,8 +489,8 @@ func (d *DataDir) makeDir() error {
 	// Also sync the parents that already existed. An earlier process may have created them, and been killed before it
 	// could sync them.
 	for i, parent := range parents {
-		// Tolerate a parent that cannot be synced, unless MkdirAll has just modified it. An earlier process presumably
-		// could not write to such a parent, so there should be nothing to sync.
+		// A parent might not allow a sync, for example because it is read-only. Ignore that if we have created nothing
+		// in it. An earlier process presumably could not create anything there either.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}

@@ -73,8 +73,8 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. A periodic
-//     check flushes the state if the flush would let a log drop at least Config.SnapshotCount entries.
+//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. If
+//     Config.SnapshotCount entries are kept only because the state is not on disk, a periodic check flushes it.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.
@@ -86,8 +86,8 @@
 //     every group has the same replicas as core. A member makes a removal durable in its own state before it
 //     refuses connections from the removed member.
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
-//     keep them open, unless env.workers already counts it. Close does not wait for calls that hang on a
-//     failed disk. Such calls keep the directory locked until the process ends (closing.go).
+//     keep them open, unless it is one of the member's background workers (env.workers). Close does not wait
+//     for calls that hang on a failed disk. They keep the directory locked until the process ends (closing.go).
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

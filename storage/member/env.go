@@ -26,9 +26,9 @@ type env struct {
 	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
 	// env.release.
 	workers sync.WaitGroup
-	// startMu keeps workers from starting during shutdown. env.run and env.hold read-lock it while they check stopCtx
-	// and add a worker. After stopCtx has ended, Member.close write-locks it to wait for the calls that have passed the
-	// check.
+	// startMu prevents a worker from being added after Member.close has begun to wait for the workers. It is
+	// read-locked to check stopCtx and add a worker in one step. Member.close write-locks it once, after stopCtx has
+	// ended.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
 	// The channel failed is closed once an error is stored in env.failure.

@@ -41,8 +41,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Refuse --force-new-cluster if a group has its part of a multi-group change, but core's log lacks the entry that
-	// decides that change. Refuse before any log is modified, so that the member can still rejoin its old cluster.
+	// Core's log is behind another group: that group has its part of a multi-group change that core has not logged. The
+	// new cluster would have half a transaction. Refuse before any log is modified, so that the member can still rejoin
+	// its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -51,9 +52,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
 			"the transaction's revision has been compacted")
 	}
-	// Core's next raft term becomes the next sequencer epoch, so it must exceed every earlier epoch. Core's term is too
-	// low if this member missed an election in core, but received entries from the new sequencer in another group. In
-	// that case the term must be raised.
+	// Core's next raft term becomes the next epoch, which must exceed all earlier epochs. Core's term can be too low
+	// for that. For example, this member missed core's election for term 7, but received entries of epoch 7 in another
+	// group.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -80,28 +81,29 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	return nil
 }
 
-// mayBeOfOldCluster reports whether a peer may belong to the cluster that this member left with --force-new-cluster.
-// Such a peer must be refused. Its raft messages and its promises (see [revline.Promise]) refer to the old cluster's
-// logs, which differ from this member's.
-func (m *Member) mayBeOfOldCluster(id uint64) bool {
+// mightBeInOldCluster reports whether a peer might still be in the old cluster, after this member was started with
+// --force-new-cluster. Such a peer must be refused. Its raft messages and its promises (see [revline.Promise]) refer to
+// the old cluster's logs, which differ from this member's.
+func (m *Member) mightBeInOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		// Until this member has become the sequencer, its member list may still include members of the old cluster. So
-		// assume that every peer belongs to the old cluster.
+		// The member list might still be the one from before --force-new-cluster, so it cannot tell old peers from new
+		// ones. Refuse them all until this member has become the sequencer.
 		return true
 	}
-	// If this member has never heard of the peer, the old cluster may have added the peer while this member was down.
-	// ID 0 is an exception: it stands for an anonymous caller, which is allowed.
+	// Refuse unknown peers, because the old cluster may have added them while this member was down. Allow anonymous
+	// callers, which have ID 0.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
-// checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent, as can
-// happen after --force-new-cluster. The member must not serve in either of these cases:
-//   - A group has applied only part of a large entry, or has applied a multi-group change that core lacks.
-//   - The member's compacted revision is above the member's current revision.
+// checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent. After
+// --force-new-cluster, the groups' logs may end at different points, and no other member can supply the rest. The
+// member must not serve if:
+//   - a group has applied only part of a large entry,
+//   - a group has applied its part of a multi-group change, but core has not, or
+//   - the compacted revision is above the current revision.
 //
-// The check runs when a sequencer's epoch begins. It cannot be part of forceNewCluster, which runs before the raft logs
-// are applied.
+// Call it when an epoch begins. forceNewCluster would be too early, because the logs are not applied yet.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil
@@ -124,15 +126,17 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged logs a warning if --force-new-cluster has left a group behind the others. Such a group still has
-// keys of a revoked lease, or has not reached the compacted revision. The sequencer cannot repair this, because it
-// completes only the last multi-group change. The member serves anyway, because it may have the only copy of the data.
+// warnIfGroupLagged logs a warning if --force-new-cluster has left a group behind the others. The sequencer cannot
+// repair that, because it completes only the last multi-group change, and the group may have missed several. The member
+// serves anyway, because it may have the only copy of the data.
 //
 // REQUIRES: an epoch is beginning, and no request has been evaluated in it.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
+	// A lagging group shows in two ways: the compacted revision has not been reached, or the group still has keys of a
+	// revoked lease.
 	lagged := m.compactions.decided.Load() > m.backend.line.Present()
 	for _, r := range m.backend.replicas[1:] {
 		err := r.store.AttachedLeases(func(id int64) error {

@@ -14,18 +14,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A record in the core group holds the format level (group.Formats) that members may write. The sequencer raises the
-// level in three steps, so that an older binary never encounters a newer format:
+// The format level (group.Formats) determines which formats members may write. Core stores it in formatsTable. The
+// sequencer raises the level in three steps, so that an older binary never encounters a newer format:
 //
 //  1. Every member, including learners, reports the newest level that it can read. If a member is unreachable, or does
 //     not implement the peer RPC methodFormats, the level is not raised.
-//  2. Every member records the new level in its data directory. From then on older binaries refuse the
+//  2. Every member writes the new level to its VERSION file. From then on older binaries refuse the data
 //     directory. Until this step any member can be downgraded.
-//  3. The record in the core group is written. A member that has applied it writes the new formats.
+//  3. The sequencer updates formatsTable. A member that has applied the update writes the new formats.
 //
-// No member joins between steps 2 and 3, because membership changes are blocked. A member that joins later reports its
-// level first, and is refused if the level is too old (serveJoin). Backups do not contain the record, so a restored
-// cluster starts again at the first level.
+// Membership changes are blocked during steps 2 and 3, so that no member misses step 2. A member that joins later is
+// refused if it cannot read the level (serveJoin). Backups omit formatsTable, so a restored cluster starts again at the
+// first level.
 
 // formatsTable names the table that stores the format level. Its only row has the key formatsLevel, and holds the level
 // in decimal. If the row is missing, the level is group.FirstFormats. Both strings are part of the file format, and
@@ -53,9 +53,8 @@ type formats struct {
 	bindMu sync.Mutex
 }
 
-// Formats returns the cluster's format level, which determines the data formats that members may write. Every member
-// can read those formats. The result comes from this member's applied state, so the cluster's actual level may be
-// higher, but never lower.
+// Formats returns the cluster's format level, as last applied on this member. Levels only rise, so even a stale result
+// is safe: every member can read data of that level.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }
@@ -66,8 +65,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Record the cluster's format level in the data directory. The directory usually has this level already. It can
-	// have an older one if this member joined through a member that was lagging.
+	// The data directory usually has this level already. But a joining member copies its first level from a peer, and
+	// that peer may have been lagging.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

@@ -172,8 +172,8 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon records that f's caller has stopped waiting, so that f can be dropped from pa.list. Otherwise abandoned
-// writes would pile up while this member's disk stalls.
+// abandon records that f's caller has stopped waiting, so that f can be dropped early. Normally a write stays in pa
+// until this member has applied it. If the disk stalls, nothing is applied, and the writes would pile up.
 func (pa *pendingAnswers) abandon(f *forwarded) {
 	pa.mu.Lock()
 	defer pa.mu.Unlock()

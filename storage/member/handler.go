@@ -41,9 +41,8 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// Record the closed revision of the first [revline.Promise] from the core group's leader. This member must reach
-	// that revision to become ready. Promises from other members do not count, because a former sequencer may deliver a
-	// stale promise when it reconnects.
+	// To become ready, this member must catch up to the revision in the sequencer's first promise. Only the current
+	// sequencer counts, because a former one may deliver a stale promise when it reconnects.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}
@@ -124,7 +123,7 @@ func (h handler) Admit(from uint64) error {
 	if h.m.membership.isRefused(from) {
 		return toRemote(ErrRemoved)
 	}
-	if h.m.cfg.ForceNewCluster && h.m.mayBeOfOldCluster(from) {
+	if h.m.cfg.ForceNewCluster && h.m.mightBeInOldCluster(from) {
 		return toRemote(errors.New("member: the other member was started with --force-new-cluster, and refuses its former peers"))
 	}
 	return nil

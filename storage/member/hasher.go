@@ -29,8 +29,9 @@ type HashResult struct {
 
 // HashKV returns a checksum of this member's key versions up to rev. A rev of 0 means the newest revision.
 //
-// If the last compaction was at rev, HashKV returns the result that it would have returned before that compaction,
-// including CompactRevision. This holds only until the member restarts.
+// As in etcd, compacting at rev does not change the result for rev: the checksum still covers the compacted versions,
+// and CompactRevision is that of the previous compaction. A restart loses this information. The checksum then covers
+// only the versions that remain.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -38,8 +39,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow is like [Member.HashKV], but always hashes the versions that exist now. It never returns the checksum from
-// before a compaction, so a restart does not change its result.
+// hashNow hashes the versions up to rev that no compaction has freed. Unlike [Member.HashKV], it never uses a checksum
+// saved in memory, so a restart does not change its result.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -47,22 +48,22 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Read the compacted revision only after the stores have been copied. Otherwise a compaction could run between
-		// the read and the copy, and delete versions that must be hashed.
+		// The stores passed in may be a copy, so read the compacted revision only now. An earlier value could miss a
+		// compaction that has already deleted versions from that copy.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash returns the HashKV checksum at rev. It differs from hashCopy only if the last compaction was at rev.
-// In that case it returns the checksum that HashKV gave for rev before the compaction.
+// rememberedHash computes the checksum for [Member.HashKV]. If the last compaction was at rev, the checksum includes
+// the versions that this compaction has freed, as in etcd.
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// The checksum from before the compaction is computed from a [mvcc.HashTail]. The scrubber saves one in
-			// scrubber.tail while it handles the compaction, so wait until the scrubber has finished.
+			// The checksum must cover versions that the compaction has freed. The scrubber hashes them before it
+			// deletes them, so wait for the scrubber and use its saved hash.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -78,9 +79,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// The store was compacted at rev during this attempt, but the caller wants the checksum from before that
-		// compaction. Retry: the next attempt uses the checksum data that the [scrubber] saves when it deletes the
-		// compacted versions.
+		// A compaction at rev took effect during this attempt, so the checksum omits the freed versions. Retry, to use
+		// the hash that the [scrubber] saves before it deletes them.
 	}
 }
 

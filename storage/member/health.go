@@ -118,8 +118,8 @@ func (hl *health) diskProblem() error {
 
 func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// stallCounter counts the consecutive ticks during which a position, such as an applied index, is stalled. A position
-// is stalled if it is below its goal and does not change.
+// stallCounter counts the consecutive ticks in which work is pending but makes no progress. For example, the applied
+// index stays the same although it is below the commit index.
 type stallCounter struct {
 	// lastPos is the monitored position, such as an applied index, at the previous tick. Only stallCounter.observe
 	// accesses it.

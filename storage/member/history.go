@@ -116,8 +116,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
-		// Find this group's first revision with a timestamp after at.Time. The result, rev, must be below that
-		// revision, because all groups share one sequence of revisions.
+		// We want the last revision at or before at.Time. All groups share one sequence of revisions, so a later
+		// revision in any group is an upper bound.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -139,11 +139,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime handles a read of the history whose start time t is before this member's oldest revision timestamp.
-// It raises h.Since, the revision from which the result is complete.
+// noteUnknownTime marks a result as incomplete if its start time t is older than this member's timestamps. It does so
+// by raising h.Since, the revision from which the result is complete.
 //
-// revisionAt cannot convert such a time to an exact revision. It picks the last revision before the oldest timestamp.
-// That revision may have been written long after t, and the result lacks the versions in between.
+// For example, t is 9:00, and the oldest timestamp is 12:00. The read then starts at the last revision before 12:00,
+// and misses the versions that were replaced during the morning.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -155,10 +155,10 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's oldest timestamp, m, is later than the requested start time. So the read may have missed
-		// versions before m.Revision. Raise h.Since to m.Revision in two cases:
-		//   - The read starts just before m.Revision, at a revision whose time is unknown.
-		//   - m is past the retention period of timestamps, so earlier timestamps may have been deleted.
+		// This group's timestamps begin after t. That is harmless if the group was simply idle until then. Mark the
+		// result as complete only from m on if there is a sign of missing timestamps:
+		//   - The read starts right before m, at a revision that has no timestamp.
+		//   - m is so old that earlier timestamps may have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -215,11 +215,11 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns rev, the revision from which this member has every change of group g. The changes are in the
-// MVCC store or in historyStore, which may be nil.
+// completeFrom returns the revision from which this member has every change of group g, and that revision's time (zero
+// if unknown). It considers both the MVCC store and historyStore, which may be nil.
 //
-// revTime is the time of rev, or zero if unknown. afterGap reports whether historyStore also holds older versions,
-// separated from rev by a gap.
+// The history has a gap where compacted versions were never copied to it. afterGap reports whether rev is the end of
+// such a gap, rather than the start of the history.
 func completeFrom(
 	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
 ) (rev int64, revTime time.Time, afterGap bool) {
@@ -234,10 +234,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if the member dropped versions while a read still needed them. Call it
-// after the read.
-//
-// oldExtent is how far back the history reached before the read. h is the header of the read's response.
+// checkNotDropped returns ErrVersionsDropped if versions were dropped during a read, so that the result is less
+// complete than its header h has announced. Call it after the read, with the extent from before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -256,10 +254,11 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span that keep no history. A read that starts at the given revision might miss
-// their compacted versions.
+// notKept returns the resources in span that need a warning: their history is turned off, so a read from the given
+// revision might miss their compacted versions.
 //
-// It returns nil if there is no history store, or if the given revision is at least the compacted revision.
+// A read from the compacted revision or later misses nothing. Without a history store no warning is needed either,
+// because [VersionsHead.Since] then applies to all resources alike.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -298,11 +297,9 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history's age and size limits may have dropped versions up to revision rev. So advance h.Since, the revision
-	// from which the history is complete.
-	//
-	// Compare the revisions as well as the times. Many revisions share one timestamp, so h.SinceTime may be later than
-	// the actual time of revision h.Since. A comparison of the times alone could then miss dropped versions.
+	// The history's age and size limits may have dropped versions up to rev, so the result is complete only from there.
+	// Check both the revision and the time. Timestamps are coarse, so a higher revision does not always have a later
+	// time.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

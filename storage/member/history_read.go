@@ -102,8 +102,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, read the first page of versions before reporting the VersionsHead. The history may drop old
-	// versions during that read, and the VersionsHead then shows how far back the history still reaches.
+	// The response header tells the caller how far back the history reaches. For a single key, send it only after
+	// reading the first page. If old versions are dropped during that read, the header reflects it, and the request
+	// need not fail.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -299,8 +300,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes stale versions from w. A stale version looks current at revision w.head.From, although its key was
-// deleted earlier. The deletion is missing because it falls into a gap in the history.
+// hideStale removes from w the versions that only seem current at the start of the requested interval. This happens if
+// the history has a gap. For example, it has a key's put, but the key's deletion fell into the gap.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -308,12 +309,12 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v was written before a gap in the history, so its key may have been deleted during the gap. The
-				// history is complete after w.head.From, so look up the key's first version after that revision:
+				// Did v's key still exist at From, the start of the requested interval? A gap lies between v and From,
+				// and may hide a deletion. The key's first version after From gives the answer:
 				//
-				//   - If there is none, drop v. v is from the history store, so it has been replaced or deleted. That
-				//     must have happened during the gap.
-				//   - If it is a put with a different create revision, drop v. The key was deleted and created again.
+				//   - There is none: drop v. The history store holds only superseded versions, so the key was deleted
+				//     in the gap.
+				//   - It is a put with a different create revision: drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
@@ -340,8 +341,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Log the ErrBulkDiffers and call Versions again. The retry adds no duplicates, because Versions returns this
-		// error before it adds anything to w.
+		// Versions first had to finish a bulk delete, and found that this replica has diverged. The delete is finished
+		// anyway, so log the error and retry. No version has been read yet, so none is added twice.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -33,8 +33,8 @@ type window struct {
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
-	// hi is the exclusive end of this page of versions. It is valid only if hasHi is true. The page has no end until it
-	// exceeds its size limit.
+	// hi is the exclusive end of the page, valid only if hasHi is true. A page starts without an end. When it grows too
+	// large, shrink drops the last versions and sets hi to where the next page begins.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
@@ -42,8 +42,8 @@ type window struct {
 
 	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
-	// sawNewer and sawOlder record which versions of lastKey have been seen. sawNewer is set for a version in the
-	// revision range (head.From, head.To]. sawOlder is set for a version at or before head.From.
+	// sawNewer and sawOlder record whether lastKey has a version inside the requested interval, and one before it. The
+	// interval is (head.From, head.To].
 	sawNewer, sawOlder bool
 }
 
@@ -64,8 +64,8 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether a version is needed for this page of the result of [Member.Versions]. If so, the caller
-// should read the version from its group's MVCC store and pass it to w.add.
+// wants reports whether this page needs the given version. It lets a scan of an MVCC store avoid reading the values of
+// all other versions.
 // REQUIRES: for each key, the calls go from the newest version to the oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
@@ -94,13 +94,13 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// The caller wants only changed keys, so v is shown only if its key has a newer version. v is the last version on
-	// this page. If the next page begins with the same key, a newer version may be there, so show v.
+	// The caller wants only changed keys, and v is the last version on this page. If the next page begins with the same
+	// key, we cannot tell yet whether the key has changed. Show v to be safe.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
-// add adds v if it belongs in this page of versions. If v's key is past the end of the page, add returns
-// history.ErrNextSlot. That error makes a read of the history skip the remaining keys of the current time slot.
+// add adds v if it belongs in this page. If v's key is past the end of the page, add returns history.ErrNextSlot, so
+// that the scan skips the keys that follow (see [window.has]).
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
 // addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
@@ -122,9 +122,8 @@ func (w *window) insert(c PastVersion) error {
 
 // shrink sorts the collected versions and trims them to about w.limit bytes.
 //
-// First it drops duplicates. It also drops each version that was already replaced at revision w.head.From. If the
-// remaining versions still exceed the limit, shrink lowers w.hi, the end of this page. The versions from w.hi on belong
-// to the next page.
+// It first drops duplicates, and versions that were superseded before the requested interval. If that is not enough, it
+// ends the page earlier, and leaves the remaining versions to the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -140,9 +139,9 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// The result needs only the version of this key that was current at revision w.head.From. That might
-				// not be v, because a newer version may still be added to w. So leave all versions of the key to the
-				// next page.
+				// Of a key's versions from before the requested interval, only the newest is needed. Versions arrive in
+				// any order, so that might not be v. Do not split them between pages: end this page before the key's
+				// first version.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -24,10 +24,10 @@ type joinResponse struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinRequest selects which member list a joinResponse contains. It is part of the protocol between members.
+// joinRequest selects whose member list a joinResponse contains: the callee's own, or the sequencer's.
 //
-// On the wire it is followed by a uvarint: the newest format level that the caller can read. A missing level means
-// group.FirstFormats.
+// It is part of the protocol between members. A request consists of this byte and a uvarint, the newest format level
+// that the caller can read. Without the uvarint, the level is group.FirstFormats.
 type joinRequest byte
 
 const (
@@ -69,8 +69,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 // awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
 // member list.
 //
-// After a crash, the member list may lack the members' client URLs until the log is replayed. A peer that received
-// such a list would conclude that no member has ever served clients (see [hasServed]).
+// After a crash, the list may lack client URLs until the log is replayed. A member without client URLs counts as new
+// (see [hasServed]). So such a list could let a member rejoin although it has lost its data.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -81,8 +81,7 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout is the minimum timeout for one round of requests to the members of a cluster. askFirst uses twice the
-// dial timeout if that is longer. The dial timeout grows with the election timeout.
+// joinTimeout limits how long askFirst waits for answers. On slow networks it waits longer: two dial timeouts.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
@@ -202,8 +201,10 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls concurrently for their member lists. It returns the first answer that lists a member with one
-// of selfURLs, or the last answer if none does. If selfURLs is empty, it returns the first answer.
+// askFirst asks all urls concurrently for their member lists, and returns the first answer.
+//
+// A joining member passes its peer URLs as selfURLs, because some peers might not know of it yet. askFirst then prefers
+// the first answer that lists one of these URLs. If none does, it returns the last answer.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
@@ -233,8 +234,8 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest,
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// The answer does not list the joining member, perhaps because the sender has just started. Keep the answer
-			// as a fallback, and wait for the other members.
+			// This peer does not know of us, perhaps because it has just started. Wait for the others. If none of them
+			// knows of us either, the caller needs this answer to report that we have not been added.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

@@ -88,8 +88,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 
 // end records the outcome of an attempt to send a snapshot to the lagging replica l.
 //
-// It returns the number of consecutive failures that led up to this outcome, including this attempt if it failed.
-// shouldLog is true for a success after a failure, and for an error that differs from the previous one.
+// failures is the length of the current run of failed attempts, or of the run that this success ends. shouldLog is true
+// for a success after a failure, and for an error that differs from the previous one.
 func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -113,8 +113,8 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether the snapshot for replica l is still the latest one. It returns false if raft has since
-// requested another snapshot for the same replica.
+// isLast reports whether l stands for raft's latest snapshot request for its replica. Each request gets a new laggard,
+// which replaces the previous one.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -142,12 +142,11 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last attempt to send a snapshot to member id failed. It considers only attempts in
-// the given raft term. After such a failure, the member cannot become the sequencer soon (see
-// [handover.canBeSequencer]).
+// needsSnapshot reports whether member id is still waiting for a snapshot, because the last attempt in the given raft
+// term failed. [handover.canBeSequencer] uses it to avoid choosing a member that is far behind.
 //
-// A snapshot that is still being sent does not count. During the transfer, the receiver itself reports that it cannot
-// be the sequencer (see serveAppliedIndexes).
+// It returns false while a snapshot is being sent. The receiver then declines the role itself (see
+// serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -220,8 +220,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, and a new campaign would abort it. Wait at least two ticks, because an election
-			// takes two consecutive disk syncs.
+			// An election is under way, and a new campaign would abort it. Allow one tick for each of its two disk
+			// syncs: the candidate's, and then the voters'. Add rank, so that the members still take turns.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)
@@ -239,12 +239,10 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Abort the calls to a former sequencer only if it fell silent more than half an election timeout before the
-		// new leader was elected.
+		// Tell a dead sequencer from one that was only demoted. A dead one fell silent well before the election. A
+		// demoted one falls silent after it, because followers send each other no raft messages.
 		//
-		// Silence that begins after the election is normal: the former sequencer is now a follower, and followers send
-		// each other no raft messages. In that case keep waiting, because it can still report which writes had no
-		// effect.
+		// Keep waiting for a demoted sequencer. It still answers calls, and can report which writes had no effect.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

@@ -146,8 +146,10 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases, in the order of their expiry. If there is still no leader after two
-// election timeouts, it lists the leases in the local state, as etcd always does.
+// Leases returns the IDs of all leases. The sequencer sorts them by expiry, and other members by ID.
+//
+// Leases first catches up with the leader. If there is no leader for two election timeouts, it returns a list that may
+// be stale, as etcd always does.
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
 	defer cancel()

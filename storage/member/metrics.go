@@ -39,8 +39,8 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates the metrics that the member updates as it works. It registers the fields that have a Prometheus
-// type with reg, which may be nil. Member.register registers all other metrics.
+// newMetrics creates the member's metrics, and registers its histograms and Prometheus counters with reg, which may be
+// nil. Member.register exports the remaining metrics.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -112,8 +112,8 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// endWrite updates the metrics when a pending write ends. As in etcd, a write counts as failed if its outcome is
-// unknown. A write that the store has refused does not count as failed.
+// endWrite updates the metrics when a pending write ends. As in etcd, proposals_failed_total counts the writes with an
+// unknown outcome, such as timeouts. It omits refusals, such as a put with an unknown lease.
 func (m *metrics) endWrite(op evaluate.Op, res *evaluate.Result, err error) {
 	m.pendingWrites.Add(-1)
 	switch {

@@ -12,11 +12,11 @@ const (
 	MirrorOn    = "on"
 )
 
-// loadMirroring sets m.mirroring from this member's copy of [MirrorTable], and pauses or resumes the expiry of leases.
+// loadMirroring reads from [MirrorTable] whether a migration is running. During a migration, the member refuses
+// ordinary writes, and leases do not expire.
 //
-// A write to MirrorTable is acknowledged only after loadMirroring has run. So every request sent after the
-// acknowledgement sees the new value of m.mirroring. Earlier requests may still be running with the old value, so
-// [evaluate.Mirror] waits until they have finished.
+// It runs before a change to the table is acknowledged, so all later requests see the change. Earlier writes may still
+// be running, and [evaluate.Mirror] waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -27,8 +27,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the source cluster's highest compacted revision that a migration has recorded, or 0. Versions
-// below that revision may be missing here, because the migration could not copy them.
+// mirrorBase returns the revision below which a migration could not copy all versions, or 0. The source cluster had
+// already compacted them, either before the migration began or while it ran.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

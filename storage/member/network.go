@@ -90,8 +90,8 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll lets [network.isSilent] detect peers that have never sent a raft message to this member. It treats each
-// such peer, if connected, as if its first message had just arrived.
+// expectAll starts the silence timer of each connected peer that has not sent a raft message yet. Without a timer,
+// [network.isSilent] would never report that peer.
 //
 // A member calls expectAll when it becomes the sequencer. Until then it may have heard only from the leader, because
 // followers send each other no raft messages.

@@ -126,8 +126,8 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// The STARTED file records that this member has stored data of the core group. A joining member has no such data
-	// until it receives core's snapshot, so [observer.Restored] creates the file in that case.
+	// Create the STARTED file once core has data, so that a later loss of that data is detected. A joining member has
+	// no data yet. It creates the file when core's snapshot arrives (see [observer.Restored]).
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err

@@ -98,8 +98,8 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// The ORIGIN file is missing because an older release restored this member. The member has never run, so the core
-	// group still has its initial state. Derive the origin from that state.
+	// An older release restored this member, and wrote no ORIGIN file. The raft log is not bootstrapped, so the member
+	// has never run. Core therefore still has the revisions at which it was restored.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }

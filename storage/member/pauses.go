@@ -13,9 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is set when a suspension of the process is detected, and lies one election timeout later. Until that
-	// time, mayBeDeposed assumes that another member may have become the sequencer. The value is a duration since
-	// env.began.
+	// doubtUntil is the time until which this member doubts that it is still the sequencer: one election timeout after
+	// the last suspension was detected. It is measured like lastTick.
 	doubtUntil atomic.Int64
 }
 

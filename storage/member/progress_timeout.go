@@ -37,8 +37,8 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls the progress function until two consecutive results are equal, or ctx ends. A failed poll also ends
-// the wait, except that the first poll is retried.
+// waitForIdle polls progress until the value stops changing, a poll fails, or ctx ends. Only the first poll is allowed
+// to fail.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()

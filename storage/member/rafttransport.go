@@ -42,9 +42,11 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
 		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: linearizable reads wait for it.
 	case raftpb.MsgApp:
-		// An append without entries carries only the commit index. If this member is the sequencer, it is safe to delay
-		// such an append: the receiver cannot advance its revision until the next entry or [revline.Promise] arrives.
-		// Any other member sends the append at once, because the sequencer needs the commit index to answer requests.
+		// An append without entries carries only the commit index. The sequencer can delay it, because the commit index
+		// alone is of no use to the receiver. To advance its revision, the receiver also needs the next entry or
+		// [revline.Promise].
+		//
+		// Any other leader sends it at once, because the sequencer needs the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe

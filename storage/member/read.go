@@ -23,8 +23,8 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads. It is safe to use during shutdown, because each read holds the databases open (see
-	// [heldReader]). It includes the optional wrapper from Config.Through, such as a cache.
+	// reader serves clients' reads. It is a [heldReader], which is safe to use during shutdown. Config.Through may have
+	// wrapped it, for example in a cache.
 	reader evaluate.Reader
 	points pointQueue
 }
@@ -32,9 +32,10 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
 // revision includes every write acknowledged before the call.
 //
-// If the caller has checked the request against a table, such as the auth table, checkedVersion is that table's
-// version. Read fails with evaluate.ErrRecordsChanged if this member has applied a newer version by the end of the
-// read. So a linearizable read detects every change to the table that was acknowledged before the call.
+// checkedVersion is the version of the table, such as the auth table, that the caller used to check the request. It is
+// zero if there was no check. If the table has changed since, Read fails with evaluate.ErrRecordsChanged. A
+// linearizable read detects every change acknowledged before the call, and a serializable read only those applied on
+// this member.
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
 ) (evaluate.Result, error) {

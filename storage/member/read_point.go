@@ -78,11 +78,10 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// askMinCoreIndex is an optional field of a methodPoint request. It asks the sequencer to add MinCoreIndex to the
-// reply. Older releases send neither askMinCoreIndex nor MinCoreIndex.
+// askMinCoreIndex is the value that a methodPoint request appends to ask for [revline.Point.MinCoreIndex].
 //
 // methodPoint is the peer RPC that fetches the [revline.Point] for a linearizable read. Its encoding is part of the
-// protocol between members. All fields are uvarints:
+// protocol between members. All fields are uvarints. Older releases omit those in brackets:
 //
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
@@ -140,9 +139,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Append MinCoreIndex. Every read waits until the core group has applied this index, which covers the latest
-		// change to the cluster's records, such as users. Otherwise a lagging member could serve a read without knowing
-		// that users have been added.
+		// Send recordsIndex as MinCoreIndex, so that the read waits for the latest change to users and other records.
+		// Otherwise a lagging member would check permissions against outdated users.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

@@ -27,21 +27,20 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Prefer the highest revision that clients may have seen from this member, so that they do not see the revision
-	// decrease. The read can use that revision at once if the requested groups have applied every change up to it.
-	// Other groups may still lag. A former sequencer often takes this path, because it has applied every write that it
-	// acknowledged.
+	// Clients may have seen a revision above the closed one, because one group can be ahead of the others. Read at that
+	// revision if the requested groups have applied it, so that it does not seem to go back. This shortcut is for a
+	// former sequencer, which knows which of its changes are still unapplied.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member could not catch up to the revision that it may already have reported to clients. Read at an older
-		// revision instead, one that the requested groups have fully applied.
+		// A lagging group did not catch up in time. Fall back to an older revision that the requested groups have fully
+		// applied.
 		//
-		// The client may see the revision in the response header decrease. Even so, a read that touches only one group
-		// never returns an older version of a key than an earlier read did.
+		// Clients may see the revision in the response header go back. But a read within one group never returns older
+		// data than an earlier read did.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
@@ -49,8 +48,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 
 // closedRevision returns the closed revision: the revision up to which this member has applied every change.
 //
-// Earlier responses may have reported a higher revision, because some groups can be ahead of others. closedRevision
-// first waits to catch up with that revision. If the wait times out, the result is below the reported revision.
+// Clients may already have seen a higher revision, because one group can be ahead of the others. So that they do not
+// see it go back, closedRevision first waits up to an election timeout for the other groups.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -71,8 +70,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck calls waitFn and returns its result. It returns errStuck instead if this member has stopped catching up.
-// At every tick it interrupts waitFn, checks [readPath.isStuck], and calls waitFn again.
+// unlessStuck waits with waitFn, but gives up with errStuck if this member stops applying changes (see
+// [readPath.isStuck]). To check that, it restarts waitFn every Config.TickInterval.
 func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -92,10 +91,8 @@ func (rp *readPath) isStuck() bool {
 	if still == 0 {
 		return false
 	}
-	// The closed revision has stalled. The member is stuck if either of these holds:
-	//
-	//   - The stall has lasted an election timeout, and this member is not the sequencer.
-	//   - No quorum is reachable.
+	// The closed revision is not advancing. Without a quorum, give up at once. With a quorum, the sequencer keeps
+	// waiting, and other members give up after an election timeout.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

@@ -206,17 +206,16 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry proposes an empty entry in each group after a membership change, and waits until the entries are
-// applied. It gives up after an election timeout.
+// commitExtraEntry makes the members record on disk that a membership change is committed. Otherwise, after a crash,
+// they could restart with the old membership, and a majority of the new one might be unable to elect a leader.
 //
-// A member saves its commit index whenever it appends an entry. So the empty entry makes the members record on disk
-// that the membership change is committed. Any majority of the new membership can then elect a leader, even if all
-// members crash right after the change is acknowledged.
+// A member saves its commit index only when it appends an entry. So commitExtraEntry proposes an empty entry in each
+// group, and waits up to an election timeout for these entries to be applied.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Do not propose the empty entry in two cases:
-	//   - There are at most two voters. Every majority then includes all voters, so the entry is unnecessary.
-	//   - There is no quorum, for example because an added member has not started yet. The entry could not commit.
-	//     Acknowledge the membership change now, as etcd does, before this member loses its leadership.
+	// The empty entry ensures that every majority includes a member that knows of the commit. Skip it in two cases:
+	//   - With at most two voters, every majority includes all voters anyway.
+	//   - Without a quorum, the entry cannot commit. For example, an added member has not started yet. Acknowledge the
+	//     membership change now, as etcd does, before this member loses its leadership.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -265,11 +264,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// Hand the sequencer's role to another member first, because the sequencer must not remove itself.
-		//
-		// The groups may need a removed member's vote until the sequencer has applied the removal in all of them. A
-		// sequencer that removed itself could stop too early. In a cluster of two, the remaining member might then
-		// never learn that the removal is committed.
+		// The sequencer must not remove itself, so hand its role to another member first. Otherwise it could stop while
+		// the groups still need its vote. In a cluster of two, the remaining member might then never learn that the
+		// removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -289,8 +286,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// A member joins core before the other groups, and leaves core after them. So core always knows every member
-	// that another group needs for a quorum (docs/protocol.md, 8).
+	// A member joins core first, and leaves core last. So every group's members are a subset of core's, and core has
+	// the addresses of them all (docs/protocol.md, 8).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
@@ -398,9 +395,8 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// First wait for any membership change that is pending in core's log. During a pending removal, core still
-			// lists a member that the other groups may have dropped already. Without this wait, reconcileReplicas would
-			// add the member to those groups again.
+			// A removal reaches the other groups first, and core last. If it is still pending in core, copying core's
+			// members would add the member to the other groups again. So wait for any pending change first.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

@@ -124,9 +124,8 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The rows can be stale if the core group is applying a change to the table right now. That is safe, because the
-	// group invalidates the cached table afterwards. The invalidation needs rs.mu, so it waits until these rows are
-	// cached.
+	// Core may be changing the table right now, so we may cache stale rows. That is safe: core invalidates the cache
+	// after the change. We hold rs.mu, so the invalidation comes after us and drops those rows.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

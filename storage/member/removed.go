@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It also makes this member refuse connections from
-// each removed member, unless a local group still needs that member (see stillNeeded).
+// load reads the members from core's state, and connects to them. It also starts to refuse connections from former
+// members, once no group can need their votes any more (see stillNeeded).
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
@@ -28,14 +28,14 @@ func (ms *membership) load() error {
 	maps.DeleteFunc(refused, func(id uint64, _ bool) bool { return needed[id] })
 	ms.mu.Lock()
 	news := len(removed) > len(ms.removed)
-	refuses := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
+	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush the state just before refusing a removed member's connections, so that the removal is durable in every
-	// group. A refused member stops, and can no longer help any group to commit the removal.
+	// We are about to refuse a former member, which makes it stop. First make its removal durable in every group.
+	// Otherwise a crash could undo the removal here, and a group would wait for the stopped member's vote.
 	//
-	// Do not flush while a group still needs the removed member. The flush would also make the deletion of the member's
-	// address durable. After a restart, the group could then no longer reach that member.
-	if refuses {
+	// Do not flush any earlier. A flush also makes the deletion of the member's address durable. After a restart, a
+	// group that still needs the member could not reach it.
+	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
 		}
@@ -63,9 +63,7 @@ func (ms *membership) load() error {
 	return nil
 }
 
-// stillNeeded returns the removed members that must still be allowed to connect. A removed member is needed while any
-// group's raft configuration on this member lists it. If this member is not a voter, all removed members count as
-// needed.
+// stillNeeded returns the removed members whose votes a group might still need. They must be allowed to connect.
 func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, error) {
 	all := map[uint64]bool{}
 	for _, r := range ms.backend.replicas {
@@ -78,9 +76,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A member that is not a voter treats every removed member as still needed. It cannot tell whether the
-			// removal is durable on any voter, because it can flush only its own state. After a power loss, the voters
-			// could forget the removal and need the removed member's vote again.
+			// A group needs a removed member as long as its configuration lists that member. It may need the member
+			// again if the voters forget the removal in a power loss. A voter rules that out by flushing its own state.
+			// A non-voter cannot, so it never refuses a removed member.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -91,8 +89,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running ms.load to finish. If that load has read an outdated raft configuration, it may leave a
-	// removed member out of ms.refused. refusesAll must then return false, so that the caller loads the members again.
+	// Wait for any running load, which may have read a group's old configuration. Without the wait, we could return
+	// true just before that load stores a removed member as not refused. The caller would then skip the reload that
+	// corrects this.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

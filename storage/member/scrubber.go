@@ -82,8 +82,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// saveHashTail hashes the changes up to rev before the scrubber deletes them, and saves the result in s.tail. This lets
-// HashKV return the same checksum for rev before and after the compaction.
+// saveHashTail hashes the changes between the previous compaction and the one at rev, and saves the result in s.tail.
+// HashKV at rev covers these changes, but the scrubber is about to delete some of them.
 func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil

@@ -99,8 +99,9 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable turns group.ErrLeaderChanged into group.ErrNotSequencer, so that sequencerLink.retry repeats the call.
-// The first attempt may have succeeded, so the call must be idempotent.
+// asRetryable makes sequencerLink.retry repeat an RPC whose sequencer was lost midway. It turns group.ErrLeaderChanged
+// into group.ErrNotSequencer, the only error that is retried. The first attempt may have succeeded, so the RPC must be
+// idempotent.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer

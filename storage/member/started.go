@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// startedName is the name of an empty file that is created once core's state is on disk. The file distinguishes a new
-// member from one that has lost its log and state, for example because a volume is not mounted. Older releases ignore
-// the file.
+// startedName is the name of an empty file that is created once core's state is on disk. The log and the state are in
+// subdirectories, which may be separate volumes. If they are empty but this file exists, the member is not new: it has
+// lost its data, or a volume is not mounted. Older releases ignore the file.
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.

@@ -27,8 +27,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache reports whether the cached table is unchanged since version v. It is a non-blocking form of
-// checkVersion. It returns false if the table is not cached, and true if v names no table.
+// isCurrentInCache is a non-blocking form of checkVersion. True means that checkVersion would succeed. False means that
+// the table has changed or is not cached, and only checkVersion can tell which.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

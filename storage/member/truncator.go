@@ -18,9 +18,9 @@ type truncator struct {
 
 // These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
 //
-// If a log is too long, the check forces a flush of the state's memtable, so that the log can be truncated. A flush is
-// costly: it takes several syncs, and adds an sstable for Pebble to compact. So the checks are infrequent. A busy
-// cluster does not depend on them, because its memtable soon fills up and is flushed anyway.
+// A log can be truncated only as far as the state has been flushed. A busy cluster flushes often, because its memtable
+// fills up. In a quiet cluster, the check forces a flush if a log is too long. Checks are infrequent because a flush is
+// costly: it takes several syncs, and adds an sstable for Pebble to compact.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -116,9 +116,10 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the entries after index. This is the size of the entries or
-// the size of the files that hold them, whichever is larger.
+// bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
+	// Log files are freed whole, so they can pin more than the entries' size. A log in Pebble reports no pinned bytes,
+	// so the entries' size counts there.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 

@@ -11,10 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// The file VERSION records the format of a data directory: the newest level ([group.Formats]) that its data may use. A
-// binary refuses the directory if it cannot read that level.
+// The file VERSION records the newest format level ([group.Formats]) that a data directory may contain. A binary that
+// cannot read this level refuses the directory.
 //
-// The recorded level starts as the cluster's level. It is raised before any member writes data at a newer level.
+// A new directory starts at the cluster's level. Before the cluster switches to a newer level, each member raises the
+// level in its own file (see formats.go).
 
 // maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
 const maxVersionBytes = 1 << 16

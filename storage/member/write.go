@@ -12,12 +12,13 @@ import (
 // writePath submits writes to their raft groups if this member is the sequencer, which assigns revisions. Otherwise it
 // forwards them to the sequencer.
 //
-// Every write goes through a [WriteBatch], which never blocks. All steps that can block are in writePath.do:
-//   - waiting for a sequencer
-//   - reading cluster records, such as the auth table
-//   - counting the keys of a range
-//   - running a request that spans several groups
-//   - waiting for a compaction
+// A simple write goes straight into a [WriteBatch], which never blocks. Any other write calls writePath.do on its own
+// goroutine. That method also uses a WriteBatch, but can block before and after it, in order to:
+//   - wait for a sequencer
+//   - read cluster records, such as the auth table
+//   - count the keys of a range
+//   - run a request that spans several groups
+//   - wait for a compaction
 type writePath struct {
 	*env
 	backend     *backend
@@ -35,10 +36,9 @@ type writePath struct {
 // Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
 // error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// The caller may have checked the request against a table of records, such as the auth table. checkedVersion is the
-// table version that it used. Do fails with [evaluate.ErrRecordsChanged] if the table already had a newer version
-// before the call. A change during the call might go undetected; the request then counts as having run before that
-// change.
+// checkedVersion is the version of the table, such as the auth table, that the caller used to check the request. If
+// that version is already outdated, Do fails with [evaluate.ErrRecordsChanged]. If the table changes while Do runs, the
+// request may still succeed. It then counts as having run first.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
 }
@@ -92,12 +92,12 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	return res, err
 }
 
-// doLocal runs a request on this member, which must be the sequencer. As the sequencer, the member has already
-// applied every write that was acknowledged in earlier epochs.
+// doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Fail if the request was checked against a table of records, such as the auth table, that has since changed.
-		// Compare the table version before every attempt, because wp.count may take a long time between attempts.
+		// A large delete is retried after its keys are counted, which can take long. So check the table version, such
+		// as that of the auth table, before every attempt. There is no need to catch up first: a sequencer has applied
+		// every write that was acknowledged in earlier epochs.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -133,8 +133,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before another attempt to count the keys that a large delete would remove. It applies
-// after [mvcc.ErrUnsettled], which means that a large write or a compaction prevented the count.
+// unsettledPause is the delay after a failed count. The keys of a large delete cannot be counted while a large write or
+// a compaction is being applied ([mvcc.ErrUnsettled]), so the count is retried.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a large delete request would remove. The evaluator needs these counts, and has asked for
