@@ -206,9 +206,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Remove the entries from the in-flight queue only now that their effects are readable. The removal can release the
-	// answer to a later request that changed nothing. That answer may show these effects, so the client's next read
-	// must see them too.
+	// Answer the callers only now that the effects are readable. This includes requests that changed nothing: if a
+	// failed compare returns a new value, the client's next read must not return the old one.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -79,7 +79,7 @@ func (g *Group) ProposeConfChange(oldConf Replicas, kind ConfChange, member uint
 			return
 		}
 		guard := confGuard{g.seq.epoch, oldConf.digest()}
-		cc := &raftpb.ConfChange{Type: confChangeTypes[kind].Enum(), NodeId: &member, Context: guard.append(memberRow)}
+		cc := &raftpb.ConfChange{Type: confChangeTypes[kind].Enum(), NodeId: &member, Context: guard.encode(memberRow)}
 		if err := g.rn.ProposeConfChange(cc); err != nil {
 			g.cfg.Logger.Debug("raft dropped a configuration change", "error", err)
 		}
@@ -94,9 +94,11 @@ type confGuard struct {
 	confDigest uint64
 }
 
-// append returns the Context field of a raftpb.ConfChange: c.epoch (8 bytes), c.confDigest (8 bytes) and memberRow. The
-// encoding is part of the log's format, and should not be changed.
-func (c confGuard) append(memberRow []byte) []byte {
+// encode encodes the guard and the member's description, for the Context field of a raftpb.ConfChange. The encoding is
+// part of the log's format, and should not be changed:
+//
+//	epoch (8 bytes) | confDigest (8 bytes) | memberRow
+func (c confGuard) encode(memberRow []byte) []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 16+len(memberRow)), c.epoch)
 	return append(binary.BigEndian.AppendUint64(b, c.confDigest), memberRow...)
 }
@@ -151,8 +153,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// [Log.MakeSole] forces a promotion to voter that carries no description of the member. For such a change, keep the
-	// member's stored row.
+	// A change normally carries the member's description, which replaces the stored row. The promotion to voter that
+	// [Log.MakeSole] forces carries none, so it must keep the row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -208,20 +210,18 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether member id is the group's only voter, and this replica has been removed.
+// isLastVoter reports whether this replica has been removed, and member id is the only voter left.
 //
-// The last voter needs this replica's vote until it learns that the removal is committed. A removed replica never
-// campaigns, so without that vote the group would stay leaderless forever (testdata/last-voter.txt).
-//
-// This replica therefore votes for the last voter without comparing logs. That is safe, because the last voter has all
-// of this replica's committed entries on disk.
+// Suppose that a group shrinks from two voters to one. Until the survivor learns that the removal is committed, it
+// still needs both votes to be elected. The removed replica never campaigns, so it must vote for the survivor, or the
+// group would stay leaderless forever (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// Return false while log writes are pending, because the search below sees only entries on disk. The last voter
-	// will ask for the vote again.
+	// The search below sees only entries on disk, so return false while log writes are pending. If this costs the
+	// candidate the election, it will campaign again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -164,7 +164,7 @@ func TestConfChangeOutOfPlace(t *testing.T) {
 		r.inLoop(t, func() {
 			guard := confGuard{wrong, now.digest()}
 			require.NoError(t, r.rn.ProposeConfChange(&raftpb.ConfChange{
-				Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(3), Context: guard.append([]byte("three")),
+				Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(3), Context: guard.encode([]byte("three")),
 			}))
 		})
 		for r.AppliedIndex() == before {
@@ -216,7 +216,7 @@ func TestUnreadableConfChange(t *testing.T) {
 // TestConfGuardIsAsWritten pins the encoding of confGuard, which is part of the log's format.
 func TestConfGuardIsAsWritten(t *testing.T) {
 	guard := confGuard{0x0102, Replicas{[]uint64{1, 2}, []uint64{3}}.digest()}
-	data := guard.append([]byte("row"))
+	data := guard.encode([]byte("row"))
 	require.Equal(t, "\x00\x00\x00\x00\x00\x00\x01\x02\x56\x04\x9a\x04\x98\xe1\x4b\x05row", string(data))
 	got, row, err := splitGuard(data)
 	require.NoError(t, err)
@@ -243,7 +243,7 @@ func TestStopDuringConfChange(t *testing.T) {
 	release := r.block(t)
 	guard := confGuard{before.Epoch, r.Replicas().digest()}
 	data, err := proto.Marshal(&raftpb.ConfChange{
-		Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2), Context: guard.append(nil),
+		Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2), Context: guard.encode(nil),
 	})
 	require.NoError(t, err)
 	r.applier.submit(task{m: &raftpb.Message{

@@ -4,6 +4,9 @@
 //
 // # The life of a write
 //
+// One member, the sequencer, evaluates the requests of all groups. It leads the core group, but need not lead the
+// others. On the sequencer, a write takes these steps:
+//
 //	caller      DoAsync puts the requests into the inbox
 //	group loop  evaluates everything in the inbox into one entry, and proposes it
 //	log writer  writes the entries of all groups in one batch, with one sync
@@ -12,13 +15,13 @@
 //	            callers
 //
 // If a replica is the only voter, its loop writes the log itself, unless another group's write is
-// in progress. It also applies small batches itself. While processors are idle, this is faster than
-// handing over to another goroutine.
+// in progress. It also applies small batches itself. Under light load, this is faster than handing
+// over to another goroutine.
 //
-// If this replica leads, the loop begins a new entry only when the group has no append under way.
-// Requests that arrive during a sync go into the next entry. So batches grow with the load, and an idle
-// member answers after one sync. If another replica leads, this replica forwards its entries to the leader,
-// and up to four of them may be in flight.
+// If the sequencer leads the group, it writes one entry at a time. Requests that arrive during a sync go into the next
+// entry. So batches grow with the load, and an idle member answers after one sync.
+//
+// If another member leads the group, the sequencer forwards its entries to that member. Up to four may be in flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
 // A very large entry is logged in pieces, so that other groups can log their entries between the pieces.
@@ -44,8 +47,8 @@
 //
 // # Invariants
 //
-// The sequencer is the member that leads the core group. An epoch is one member's time as the sequencer. The first
-// entry of an epoch in each group is called the fence (docs/protocol.md, 3).
+// An epoch is one member's time as the sequencer. The first entry of an epoch in each group is called the fence
+// (docs/protocol.md, 3).
 //
 //  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
 //     evaluates requests, and only after it has applied its fence in this group. Each entry carries its epoch

@@ -16,19 +16,17 @@ import (
 //	effects     epoch | number | effects
 //	decision    epoch | number | length of effects | effects | effects on the other groups
 //	completion  epoch | number | id of the decision | effects
-//	piece       epoch | number | pieces before it | S2 of the next bytes
-//	end         epoch | number | pieces before it | S2 of the last bytes
+//	piece       epoch | number | count of earlier pieces | compressed chunk
+//	end         epoch | number | count of earlier pieces | last compressed chunk
 //
 // Here "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
 // entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
 //
-// If the format byte is entryFormat, the remaining bytes are laid out as shown above. If it is
-// compressedFormat, they have the same layout, but are compressed with S2. Compression halves the size of
-// Kubernetes' data in the log and on the network.
+// The format byte of such an entry is entryFormat. A compressed entry is the byte compressedFormat, followed by the
+// whole entry in the S2 compression format. This halves the size of Kubernetes' data in the log and on the network.
 //
-// An entry that is too large is split into entries of the kind "piece", followed by one of the kind "end". Each
-// of them has the original entry's epoch and number. Once decompressed and joined, they give the original
-// entry's uncompressed data (pieces.go).
+// A very large entry is instead split into chunks, and each chunk is compressed with S2 on its own (pieces.go). The
+// chunks are logged as "piece" entries and a final "end" entry, all with the original entry's epoch and number.
 const (
 	entryFormat      = 1
 	compressedFormat = 2
@@ -118,8 +116,8 @@ func looksRandom(data []byte) bool {
 		// same byte of each integer.
 		counts[data[i*step&^7+i%8]]++
 	}
-	// The loop below sums the squared count of each byte value. For random bytes, that sum averages the following
-	// constant. For text, it is many times larger.
+	// Test for an even distribution by summing the squares of the counts. Random bytes give about the expected sum.
+	// Text repeats a few byte values, and gives many times more.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {

@@ -67,7 +67,7 @@ func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
 	evaluation.Meanwhile = func() { duringEval(); g.yieldToRaft() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
-	g.lendFrom = 0
+	g.placeholderFrom = 0
 	h := &Hand{Group: g, ticks: make(chan time.Time, 1)}
 	g.ticks = h.ticks
 	return h, nil

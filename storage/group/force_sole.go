@@ -17,8 +17,8 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
-// forcedGuard marks a configuration change that [Log.MakeSole] appended directly to the log, bypassing raft. Such a
-// change is applied without checking its precondition.
+// forcedGuard is the special [confGuard] that always passes. Any other guard makes a configuration change depend on the
+// epoch and the current members. [Log.MakeSole] uses forcedGuard for the changes that it writes without raft.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
 // OtherReplicas returns the members, other than the given one, that might have a replica of the group. It considers
@@ -103,9 +103,10 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably makes the given member the only replica of the group. It commits the entries with index <= last, and
-// discards any later ones. It then appends configuration changes that remove the other replicas, which the caller gets
-// from Log.OtherReplicas. The group continues in a new term that is greater than aboveTerm.
+// MakeSole durably makes the given member the only replica of the group, by removing the members in others (see
+// Log.OtherReplicas). It commits the log up to index last, and discards the rest.
+//
+// The group continues in a term above aboveTerm. This lets the caller make the next epoch exceed all earlier ones.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 // REQUIRES: the old cluster committed no entry with index > last.
@@ -121,7 +122,7 @@ func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) e
 	}
 	m := &raftpb.Message{Term: &term, Vote: &member}
 	for i, cc := range changes {
-		cc.Context = forcedGuard.append(nil)
+		cc.Context = forcedGuard.encode(nil)
 		data, err := proto.Marshal(cc)
 		if err != nil {
 			return fmt.Errorf("group: cannot encode the configuration change that removes the other replicas: %w", err)

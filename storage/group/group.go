@@ -52,11 +52,11 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. The limit is
-	// needed because all groups share one send queue per member, and a full queue drops messages (storage/peer).
+	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. All groups share
+	// one send queue per member, and a full queue drops messages (storage/peer).
 	//
-	// NB: if a large entry is proposed as a short placeholder (see placeholder.go), only the placeholder counts toward
-	// the limit.
+	// NB: the real size can exceed the limit. For some large entries, raft counts only a short stand-in (see
+	// placeholder.go).
 	maxInflightBytes = 16 << 20
 )
 
@@ -65,8 +65,8 @@ type Observer interface {
 	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
 	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before a received snapshot becomes readable. The snapshot might lack the key versions that
-	// reads below floorRev need.
+	// Restoring is called before a received snapshot becomes readable. The snapshot might lack old versions of keys, so
+	// the observer must from now on refuse to read at revisions below floorRev.
 	Restoring(floorRev int64)
 	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
@@ -169,16 +169,15 @@ type Group struct {
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// lent holds the data of large entries that were proposed to raft as short placeholders, to avoid a copy. See
-	// placeholder.go.
-	lent [][]byte
-	// lentTerm is the raft term in which the entries in Group.lent were proposed.
-	lentTerm uint64
-	// lentSize is the total size in bytes of the entry data in Group.lent.
-	lentSize int
-	// lendFrom is the minimum size of an entry that is proposed as a placeholder, to avoid a copy (see placeholder.go).
-	lendFrom int
-	role     raft.StateType
+	// realData holds the data of the entries for which raft has only a placeholder (see placeholder.go).
+	realData [][]byte
+	// realDataTerm is the raft term in which the entries in Group.realData were proposed.
+	realDataTerm uint64
+	// realDataSize is the total size in bytes of the entry data in Group.realData.
+	realDataSize int
+	// placeholderFrom is the minimum size of an entry that is proposed as a placeholder.
+	placeholderFrom int
+	role            raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
 	leaderless int
 	// ticks is the ticker's channel. It is nil until the loop runs.
@@ -193,9 +192,9 @@ type Group struct {
 	// cutting holds the requests of a large entry while Group.cut splits that entry into pieces. During that time the
 	// requests are neither queued nor in flight, so Group.failAll looks for them here.
 	cutting []*Proposal
-	// kept is the length of Group.queue after dropAbandoned last scanned it. The next scan is due when the queue is
-	// twice as long. Each tick resets this field to 0, to force a scan.
-	kept int
+	// lenAfterScan is the length of Group.queue after the last scan for cancelled requests. To keep scans rare,
+	// dropAbandoned waits until the queue is twice as long, or until the next tick.
+	lenAfterScan int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
 	unconfirmed map[*unconfirmed]struct{}
@@ -239,7 +238,7 @@ func Open(cfg Config) (*Group, error) {
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
-		unconfirmed: map[*unconfirmed]struct{}{}, lendFrom: worthLending,
+		unconfirmed: map[*unconfirmed]struct{}{}, placeholderFrom: worthPlaceholder,
 	}
 	if cfg.Core == nil {
 		g.cfg.Core = g
@@ -262,8 +261,8 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	// Write the initial hard state together with the next entries. It might not be on disk yet, and raft will not
-	// request this write.
+	// Opening the log may have raised its term or commit index, but only in memory. Raft assumes that both are on disk,
+	// so write them together with the next entries.
 	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
@@ -351,8 +350,8 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	// A fatal disk error can end this goroutine inside g.handle, while requests are still in box.proposals. Move them
-	// to g.queue on exit, so that failAll fails them too.
+	// A failed log write ends this goroutine with runtime.Goexit, possibly before g.handle has queued the new requests.
+	// Queue them on exit, so that failAll answers them.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
@@ -366,8 +365,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Empty the inbox after a tick too, so that g.handle can drop cancelled requests. They would otherwise pile up
-		// in the inbox during a long log append, when new requests do not wake the loop.
+		// During a log append, new requests do not wake the loop. So empty the inbox after a tick too, or cancelled
+		// requests would pile up there while the disk is slow.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -400,11 +399,11 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Force the next call of dropAbandoned to scan the queue for cancelled requests. Normally it scans only after the
-	// queue has doubled in length. But the queue is limited to maxQueued requests, so a long queue would never double.
+	// Let dropAbandoned scan for cancelled requests again. It otherwise waits for the queue to double in length, which
+	// a nearly full queue cannot do.
 	//
-	// NB: do not call dropAbandoned here, because tick can run while evaluateEntry iterates over the queue.
-	g.kept = 0
+	// NB: do not call dropAbandoned here, because a tick can run while evaluateEntry iterates over the queue.
+	g.lenAfterScan = 0
 	if g.seq.epoch == 0 {
 		return
 	}
@@ -418,8 +417,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle box.applied before box.calls. Another goroutine may post a call after seeing that a batch is applied. That
-	// call expects the loop's state to reflect the batch already.
+	// Handle the applied batches before the calls, because a call can depend on them. For example, applier.restore
+	// reports a snapshot as applied, and then posts the call that finishes the restore.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -462,11 +461,11 @@ func (g *Group) step(m *raftpb.Message) {
 		// needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// This replica has been removed, and the group's last voter is campaigning. That voter needs this replica's
-		// vote until it learns that the removal is committed (see isLastVoter).
+		// The group has shrunk to one voter, which still needs this removed replica's vote (see isLastVoter). Raft
+		// would refuse the vote if the candidate's log is behind, so make that log look newer.
 		//
-		// Raft would refuse the vote if the candidate's log is behind, so make that log look newer. This is safe,
-		// because no entry was committed without the last voter. Raft still grants only one vote per term.
+		// This is safe. With two voters, nothing commits without both, so the candidate has every committed entry on
+		// disk. Raft still grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -572,12 +571,11 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If m changes only the commit index, log saves a sync by writing
 // that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). Raft requires that a restarted
-	// replica's configuration is at most one change behind its log. So the commit index on disk must cover all
-	// configuration changes in the log except the last.
+	// Do not write a commit index on its own.
 	//
-	// This always holds. A leader proposes a change only after the previous change has committed, and each change is
-	// written together with the newest commit index.
+	// A restarted replica applies configuration changes only up to its stored commit index. For safe elections, it must
+	// miss at most the last change in its log (docs/protocol.md, 8). This holds, because a change is proposed only
+	// after the previous one has committed, and is written together with the newest commit index.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -30,25 +30,25 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response is the message that tells raft that its committed entries are applied. If applying these entries takes
-	// several batches, only the last batch's note has a response.
+	// response acknowledges one of raft's requests to apply entries. If the request takes several batches, response is
+	// nil for all but the last.
 	response *raftpb.Message
 	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
 	epoch uint64
-	// own counts the batch's entries that this member proposed. An entry counts only if it was still in the
-	// [inflightQueue] when it was applied.
+	// own counts the batch's entries that this member was waiting for in its [inflightQueue]. When an epoch ends, the
+	// member stops waiting for that epoch's entries.
 	own int
-	// evaluated counts the batch's entries that this member's evaluator produced. They are a subset of the entries in
-	// appliedNote.own. An entry that was split into pieces counts once, in the batch that applies its last piece.
+	// evaluated is the part of appliedNote.own that the evaluator must be told about. It leaves out the entries of
+	// Submit and SpreadCommitIndex, and all but the last piece of a split entry.
 	evaluated int
-	// calls holds the callbacks of the applied entries that this member proposed. The group's loop runs them if
-	// appliedNote.epoch is still the current epoch.
+	// calls holds the onApplied callbacks of the batch's entries (see [Group.Submit]). The loop runs them, unless their
+	// epoch has ended.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
 	// sequencer's epoch. After it, the group drops entries of earlier epochs.
 	fence uint64
-	// completed is the ID of the last multi-group change that the group completed before the fence (see
-	// appliedNote.fence). It is 0 if the batch has no fence.
+	// completed is set only if the batch contains a fence. It is the ID of the last multi-group change that the group
+	// had completed at that point.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -128,11 +128,10 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Most reports of applied entries ([appliedNote]) need not wake the loop: they can wait until it next evaluates
-	// requests. A report is urgent only if it covers one of these:
-	//   - a fence, the entry that starts a sequencer's epoch
-	//   - an entry with a callback
-	//   - a non-final piece of a large, split entry
+	// While the loop waits for a log append, wake it only if other work depends on this batch:
+	//   - After a fence, the sequencer can go on starting its epoch.
+	//   - A caller is waiting for its callback.
+	//   - A piece of a split entry (a.own > a.evaluated) has made room to propose the next piece.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

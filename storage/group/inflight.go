@@ -52,8 +52,8 @@ func (q *inflightQueue) next() ([]byte, bool) {
 		return nil, false
 	}
 	e := &q.entries[q.fed]
-	// Large entries are proposed in pieces. Delay this piece if it would raise the proposed but unapplied bytes above
-	// maxFedBytes. The first entry in the queue is never delayed.
+	// Propose the pieces of a split entry a few at a time, so that they do not delay other groups. Always allow one, or
+	// a piece above the limit would wait forever.
 	if e.cut && q.fed > 0 && q.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}
@@ -112,10 +112,11 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot already contains that entry.
+// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot already contains that entry. epoch
+// and number identify the snapshot's last complete entry.
 //
-// The arguments describe the snapshot. epoch and number identify its last complete entry. stagedPieces is how many
-// pieces of the following entry it contains.
+// A snapshot can end in the middle of a split entry, whose pieces are queued separately. stagedPieces is the number of
+// these pieces in the snapshot.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -35,11 +35,11 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just rejected a candidate whose log is out of date. term
-// is the candidate's term.
+// maybeCampaignInstead starts an election if this replica has just refused its vote in the given term, because the
+// candidate's log was out of date.
 //
-// Campaigning at once keeps the group from being leaderless for another election timeout. An outdated candidate can get
-// this far because the sequencer's replica skips the pre-vote when the leader is gone (see RequestLeadership).
+// The pre-vote normally stops such a candidate, but the sequencer's replica skips it when the leader is gone (see
+// RequestLeadership). If that replica then loses, the group would be leaderless for another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -64,10 +64,10 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes holds samples of the running total of appended bytes (Log.bytes), in order of log index. BytesBehind uses
-	// them to estimate the size of a part of the log. The samples are about sizeStep bytes apart.
+	// sizes records Log.bytes at some log indexes, oldest first and about sizeStep bytes apart. BytesBehind subtracts
+	// such a sample from the current total, to estimate the size of the entries after an index.
 	//
-	// Invariant: sizes[0].index <= truncated.
+	// Invariant: sizes[0].index <= Log.truncated.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to this index may be evicted from the in-memory cache
 	// (Log.tail).
@@ -129,8 +129,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Raise the hard state's term to at least the term of the entry just before the log's start. Raft assumes that this
-	// term is already stored, and never asks to write it.
+	// Bootstrap stores the term at which the log begins, but no hard state. Raft assumes that the hard state has at
+	// least that term, and never asks to write it. So raise the term here.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -189,10 +189,9 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted infers a commit index from the log's entries. The result is at least the given index.
-//
-// The inference is needed because the stored commit index can be too low: older releases did not write it together with
-// the entries.
+// knownCommitted returns the given commit index, or a higher one if the configuration changes in the log prove it. Raft
+// needs this for safe elections after a restart (see Group.log). Older releases could store a commit index that is too
+// low for that.
 //
 // REQUIRES: the entry at the given index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
@@ -346,8 +345,8 @@ func (l *Log) setRaftApplied(index uint64) {
 	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
 }
 
-// Truncate drops the entries up to and including the given index. It keeps the entries that raft does not yet know to
-// be applied. If the given index is past the end of the log, Truncate does nothing.
+// Truncate drops the entries up to and including the given index. It may keep the newest of them, if raft still needs
+// them. If the index is past the end of the log, Truncate does nothing.
 //
 // REQUIRES: the entries have been applied to the state, and that state is durable.
 func (l *Log) Truncate(index uint64) error {
@@ -356,6 +355,7 @@ func (l *Log) Truncate(index uint64) error {
 	l.mu.Lock()
 	from := l.truncated
 	if l.hasRaftApplied && index <= l.last {
+		// Raft learns late that entries are applied, and may request them until then.
 		index = min(index, l.raftApplied)
 	}
 	// The case index > l.last occurs while a snapshot is installed: the state database has ingested the snapshot, but
@@ -429,17 +429,17 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// Add the remaining entries from the in-memory cache. If these entries were evicted during the disk read, the
-		// result is short, and raft requests them again.
+		// The rest of the range was cached, but may have been evicted during the disk read. Ignore that: if raft gets
+		// fewer entries than it asked for, it asks again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries looks up the entries in [lo, hi) in the in-memory cache, which holds the end of the log. It returns the
-// first index of the range that is cached, or hi if none is.
+// tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each entry to shouldStop until a call
+// returns true, and then returns lo.
 //
-// If the whole range is cached, tailEntries also calls shouldStop for each entry, until a call returns true.
+// If entry lo is not cached, tailEntries reads nothing. The caller must then read [lo, from) from disk first.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -13,21 +13,15 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. The snapshot's rows replace the state. This step also writes a marker row that holds the snapshot's index and
-//     term (see mvcc.Store.Restored).
-//  2. The log is restarted: one synced write drops all entries, even those after the snapshot, and
-//     makes the log begin after the snapshot.
+//  1. The snapshot's rows replace the state. The state also records the snapshot's index and term (see
+//     mvcc.Store.Restored).
+//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot.
 //
-// Dropping the entries after the snapshot is safe. Raft restores a snapshot only if the log lacks
-// the snapshot's last entry, so any later entries are from another leader and were never committed.
+// Step 2 drops even the entries after the snapshot. Raft restores a snapshot only if the log lacks the snapshot's last
+// entry, so any later entries are from another leader and were never committed.
 //
-// A crash between the two steps leaves two signs:
-//
-//   - The state's applied index and term equal the marker's, because no entry is applied between the steps.
-//   - The log has no entry with that index and term.
-//
-// If finishRestore finds both signs, it does step 2. Without both signs, a log that ends before the state's applied
-// index is treated as damaged.
+// After a crash between the steps, the log lacks the state's last applied entry. A damaged log looks the same. But no
+// entry is applied between the steps, so finishRestore does step 2 only if the state is still exactly at the snapshot.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -50,8 +44,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica always bootstraps its log before it receives a snapshot (see BeginEmpty). So if the log is not
-	// bootstrapped here, the replica has lost its log and its vote. Starting a new log would hide that loss.
+	// A replica creates its log on disk before it receives a snapshot (see BeginEmpty). So a missing log was lost,
+	// together with the replica's vote. Do not hide that loss by starting a new log.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}

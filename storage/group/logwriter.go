@@ -84,8 +84,8 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow writes r's raft message to the log and calls r.done, both on the caller's goroutine. If a write to any log
-// is running or queued, writeNow does nothing and returns false.
+// writeNow is like submit, but writes the message and calls r.done on the caller's goroutine. It does nothing and
+// returns false if the writer is busy, for example with another group's log.
 //
 // REQUIRES: no message for r.log itself is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {

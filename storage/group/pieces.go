@@ -26,8 +26,8 @@ const (
 	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
 	// in memory until the request is applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes replaces maxChangeBytes as the limit on one request's changes while the cluster's format level is
-	// below PieceFormats. Entries cannot be split at those levels, so each must fit in one message between members.
+	// maxWholeBytes limits one request's changes while the cluster cannot split entries yet (see PieceFormats). The
+	// whole entry must then fit in one message between members.
 	maxWholeBytes = 48 << 20
 )
 

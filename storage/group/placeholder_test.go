@@ -23,9 +23,9 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 		term, err := g.cfg.Log.Term(last)
 		require.NoError(t, err)
 		fence := entry{kind: KindFence, effects: nil, epoch: 1}
-		long := append(fence.encode(), make([]byte, worthLending)...)
+		long := append(fence.encode(), make([]byte, worthPlaceholder)...)
 		require.NoError(t, g.proposeToRaft(long))
-		require.Len(t, g.lent, 1)
+		require.Len(t, g.realData, 1)
 		next := g.rn.BasicStatus().GetTerm() + 1
 		g.step(&raftpb.Message{
 			Type: raftpb.MsgApp.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: &next, Index: &last, LogTerm: &term,
@@ -36,7 +36,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	sent := 0
 	for _, p := range c.net {
 		for _, e := range p.message.GetEntries() {
-			require.Greater(t, len(e.GetData()), worthLending)
+			require.Greater(t, len(e.GetData()), worthPlaceholder)
 			sent++
 		}
 	}
@@ -49,17 +49,17 @@ func TestBadMessages(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
 	a := c.elect(1)
-	lent := []byte{lentFormat, 0, 0, 0, 7}
+	placeholder := []byte{placeholderFormat, 0, 0, 0, 7}
 	position := func(index, term uint64, data []byte) *raftpb.Entry {
 		return &raftpb.Entry{Index: &index, Term: &term, Data: data}
 	}
 	for name, m := range map[string]*raftpb.Message{
-		"an entry without its data":             {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 2, lent)}},
+		"an entry without its data":             {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 2, placeholder)}},
 		"a gap":                                 {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(11, 2, nil)}},
 		"a term that goes back":                 {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 1, nil)}},
 		"a term after that of the message":      {Type: raftpb.MsgApp.Enum(), Entries: []*raftpb.Entry{position(10, 9, nil)}},
 		"a proposal without an entry":           {Type: raftpb.MsgProp.Enum()},
-		"a proposal without its data":           {Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Data: lent}}},
+		"a proposal without its data":           {Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Data: placeholder}}},
 		"a change that cannot be read":          {Type: raftpb.MsgProp.Enum(), Entries: []*raftpb.Entry{{Type: raftpb.EntryConfChange.Enum(), Data: []byte{255}}}},
 		"a question that is not for others":     {Type: raftpb.MsgReadIndex.Enum()},
 		"an answer that is not for this member": {Type: raftpb.MsgReadIndexResp.Enum()},

@@ -75,10 +75,10 @@ func (p *Proposal) Size() int { return p.size }
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp records that the caller has stopped waiting. The listener may still receive the proposal later.
+// GiveUp tells the executor that the caller has stopped waiting. A caller that uses a listener must call it when the
+// context ends. The listener may still receive the proposal later.
 //
-// A caller that uses a listener must call GiveUp itself, because the end of the context does not finish the proposal.
-// If the context ends before the request is evaluated, the request has no effect.
+// The request can still take effect, unless the context ended before its evaluation.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.
@@ -139,9 +139,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow finishes the proposals in ps that have no listener, by closing their done channels. It appends the
-// proposals that have a listener to toNotify, and returns the extended slice. The caller must pass that slice to
-// notify.
+// finishNow is the fast half of [Finish]: it wakes the callers that block in Wait. Listeners can take longer, so it
+// only appends their proposals to toNotify. The caller must pass the result to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

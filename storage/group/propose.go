@@ -24,8 +24,8 @@ type seqState struct {
 	// held is set while [Group.Hold] has paused evaluation. The loop sets it just before calling Hold's callback, and
 	// [Group.Release] clears it.
 	held bool
-	// queueFirst lets queued requests run before the next [Group.Hold] pauses evaluation, so that a series of holds
-	// cannot starve them. [Group.Release] sets it.
+	// queueFirst gives the queued requests a turn between two pauses of evaluation ([Group.Hold]). Each multi-group
+	// request causes such a pause, so a series of them could otherwise starve the queue.
 	queueFirst bool
 	// drain is set when a request must wait for unapplied changes ([evaluate.ErrDrain]). It pauses evaluation until all
 	// entries in flight are applied.
@@ -121,16 +121,15 @@ func (g *Group) Release(epoch uint64) {
 }
 
 // Submit proposes an entry whose effects the caller has already computed. Once the entry is applied, the group's loop
-// calls onApplied with its index. onApplied is not called if the epoch ends first.
+// calls onApplied with its index, unless the epoch ends first.
 //
-// id and otherEffects are for a change that spans several groups. Such a change is logged in two steps:
+// A multi-group change takes two kinds of entries:
 //
-//   - The core group logs the whole change as a [KindDecision] entry. otherEffects holds the effects
-//     on the other groups.
-//   - Each of the other groups logs its own part as a [KindCompletion] entry. id is the decision's ID.
+//   - [KindDecision] logs the whole change in core. otherEffects holds the effects on the other groups.
+//   - [KindCompletion] logs another group's part. id is the decision's ID.
 //
-// REQUIRES: the group is not evaluating requests. Either [Group.Hold] has taken effect, or the epoch's first entry (see
-// [Group.Fence]) is applied and [Group.Begin] has not been called yet.
+// REQUIRES: the epoch's fence is applied, and the group is not evaluating requests: [Group.Hold] has paused it, or
+// [Group.Begin] has not started it yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -142,11 +141,11 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes the members store a commit index that is at least this replica's current applied index. It
-// does so by proposing an empty entry, because a member stores its commit index whenever it appends an entry.
+// SpreadCommitIndex makes a quorum record on disk that all entries applied here so far are committed. These members
+// then still know it after a crash.
 //
-// The group's loop calls onApplied once that entry is applied, unless the epoch ends first. SpreadCommitIndex does
-// nothing before [Group.Begin] is called.
+// The group's loop calls onApplied when this is done, unless the epoch ends first. SpreadCommitIndex does nothing
+// before [Group.Begin] is called.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -154,15 +153,13 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		}
 		appliedTerm, _ := g.cfg.Log.Term(g.applier.index.Load())
 		g.seq.number++
+		// Propose an empty entry, because a member stores the leader's commit index with every entry that it appends.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The members have stored the commit index that the leader sent with the empty entry. A new leader's commit
-			// index can be too low until that leader commits an entry of its own term. So try again if the term has
-			// changed.
+			// The leader's commit index had to cover everything that was applied here before the proposal. A new
+			// leader's index can be too low until it commits an entry of its own term.
 			//
-			// If the term is still appliedTerm, the leader's commit index was high enough. The entry that was last
-			// applied here before the proposal has that term, so the leader had already committed an entry of its own
-			// term.
+			// If the empty entry has appliedTerm, its leader had already committed such an entry. Otherwise try again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -238,9 +235,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the entries in flight while this replica is not the raft leader and must forward them.
-	// A leader needs no such limit, because it evaluates nothing until its previous log append has finished (see
-	// canEvaluate).
+	// maxForwarded applies while another member leads the group, and this replica forwards its entries there. If this
+	// replica leads, its own disk sets the pace instead (see canEvaluate).
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -262,9 +258,9 @@ func (g *Group) canEvaluate() bool {
 // is stalled.
 func (g *Group) dropAbandoned() {
 	const few = 64
-	g.kept = min(g.kept, len(g.queue))
+	g.lenAfterScan = min(g.lenAfterScan, len(g.queue))
 	// Scan the queue only if its length has doubled since the last scan.
-	if len(g.queue) < max(few, 2*g.kept) {
+	if len(g.queue) < max(few, 2*g.lenAfterScan) {
 		return
 	}
 	kept := g.queue[:0]
@@ -277,7 +273,7 @@ func (g *Group) dropAbandoned() {
 		}
 	}
 	clear(g.queue[len(kept):])
-	g.queue, g.kept = kept, len(kept)
+	g.queue, g.lenAfterScan = kept, len(kept)
 }
 
 // evaluate evaluates queued requests until the queue is empty or evaluation must pause.
@@ -285,8 +281,8 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// Evaluate several batches if possible. A batch that changes nothing proposes no entry, so the next batch need not
-	// wait for the log.
+	// A leader normally evaluates one batch, and then waits for its log write. A batch that changes nothing needs no
+	// write, so the next batch can follow at once.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
@@ -299,8 +295,7 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is a request size in bytes. If an entry consists of one request of at least this size, evaluateEntry
-// starts with a small buffer instead of preallocating the full size.
+// largeRequest is the request size, in bytes, from which zeroing a preallocated buffer costs more time than it saves.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -340,6 +335,7 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
+		// Other errors must wait, because they may reveal uncommitted writes. A redirect is no answer to the client.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -372,16 +368,15 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err asks the caller to resubmit the request, either as a multi-group request or after
-// counting the keys that it deletes. Such an error can be returned at once, without waiting for the log entries in
-// flight.
+// isRedirect reports whether err only tells the member to run the request in another way: as a multi-group request, or
+// as a bulk delete whose keys are counted first.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing. First it confirms that this member is still the sequencer,
-// which evaluates all writes. The answers then wait until the entries in flight are applied.
+// answerUnchanged answers requests that changed nothing, such as a failed compare. Their answers may reveal uncommitted
+// writes, so they wait until the entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -393,11 +388,11 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member still leads the core group. If it does not, a new sequencer may have acknowledged writes
-	// that these requests did not see.
+	// Confirm that this member is still the sequencer. Otherwise a new sequencer may have acknowledged writes that
+	// these requests did not see.
 	//
-	// The commit of an entry in flight would not prove leadership. Such an entry can still commit after a new sequencer
-	// has acknowledged writes.
+	// Waiting for the entries in flight is not enough. This group can still commit them after the new sequencer has
+	// acknowledged writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -433,8 +428,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained resumes the evaluation of requests if no entries are in flight. If a [Group.Hold] is waiting for that
-// moment, the hold takes effect instead.
+// resumeIfDrained continues the work that waits for all entries in flight to be applied: a request that must read their
+// effects, or a pending [Group.Hold]. The hold goes first, unless the queue has its turn (seqState.queueFirst).
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

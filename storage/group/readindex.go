@@ -45,8 +45,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Begin a new ReadIndex request for the waiting reads, unless one is still unanswered. An unanswered request is
-	// repeated with the same number and reads, so that a late answer to the first attempt still counts.
+	// Start a new round only if the last one was answered. Otherwise resend the last request with the same ID, so that
+	// a late answer to the first attempt still counts.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

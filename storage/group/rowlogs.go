@@ -172,8 +172,8 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// If the new entries overwrite a part of the log, delete the old entries that follow the last new one. Some of the
-	// old entries may have been added earlier to this same Pebble batch.
+	// If the new entries make the log shorter, delete the old entries beyond its new end. The range deletion also
+	// covers entries that are still in this batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err
@@ -194,8 +194,8 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	return nil
 }
 
-// dropRows deletes the entries of g's raft log whose index is <= upTo. It records p as the index and term at which the
-// log is truncated.
+// dropRows deletes the entries of g's raft log up to index upTo, and records that the log begins after p. For a
+// truncation, upTo is p.Index. A log restart passes the maximum index, to delete the entries after p too.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

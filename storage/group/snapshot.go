@@ -45,8 +45,8 @@ func (g *Group) handleReadError(index uint64, err error) error {
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// This replica has applied the entries, so raft needs them only to send them to another member. Return
-	// ErrCompacted, the only error that raft tolerates. Raft then sends that member a snapshot instead.
+	// The unreadable entries are already applied here, so raft wants them only for another member. Return ErrCompacted,
+	// the only error that raft tolerates. Raft then sends that member a snapshot instead.
 	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }

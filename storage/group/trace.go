@@ -26,9 +26,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader has only one log append in progress at a time, and that append has just finished. So all requests that
-	// the leader has proposed are now durable. A follower marks nothing, because it has only forwarded its requests to
-	// the leader.
+	// A leader evaluates nothing during a log append, so the finished append covers all of these requests. A follower
+	// has only forwarded them, and cannot tell whether they are logged.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

@@ -2,13 +2,12 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// yieldToRaft handles ticks and raft messages while the loop is busy with a long operation, so that a leader does not
-// lose its leadership. It changes nothing that evaluation depends on. Its callers are the evaluator and Group.cut.
-// yieldToRaft must not be called from within handleReady.
+// yieldToRaft handles ticks and raft messages during a long operation, such as evaluating or splitting a large request.
+// This keeps a busy leader from losing its leadership. It changes nothing that evaluation depends on. It must not be
+// called from within handleReady.
 //
-// NB: yieldToRaft does not return if a write to the log fails. The loop then ends, and Group.failAll fails all
-// unanswered requests. So before each call, every unanswered request must be in exactly one of the places that failAll
-// visits, such as g.queue or g.cutting.
+// NB: if a log write fails, yieldToRaft ends the loop's goroutine with runtime.Goexit. So the caller must leave each
+// unanswered request where Group.failAll finds it exactly once, such as in g.queue or g.cutting.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {
