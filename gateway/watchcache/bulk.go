@@ -13,20 +13,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys. Such a bulk delete is published as the key ranges that it deletes,
-// without events. The events are read from the store only for the watchers that want them, and other watchers are not
-// delayed:
+// One revision may delete any number of keys. Such a bulk delete is published as key ranges, without events. Its events
+// are read from the store only if a watcher wants them, and other watchers are not delayed:
 //
-//  1. If there are watchers, PublishBulk pins a view of the revision's changes, which compaction
-//     cannot affect. The revision gets its own segment of the window.
-//  2. The hub stops adding events to the watched spans that overlap the deleted ranges, so their
-//     watchers fall behind. If there are such watchers, a goroutine loads the events from the view.
-//     Otherwise the view is released.
-//  3. A watcher that reaches the segment and wants its events waits until they are loaded, while
-//     its stream serves other watchers. All watchers share the events until the segment leaves the
-//     window.
-//  4. Events that exceed Config.MaxRevisionBytes in total are not kept. Each watcher then reads the events
-//     that it needs from the store (large_revision.go).
+//  1. If there are watchers, PublishBulk pins a view of the revision's changes, so that compaction cannot remove them.
+//     The revision gets its own [segment] of the window.
+//  2. The hub deliberately makes the watchers of the deleted ranges fall behind, and loads the events in the
+//     background. If no watcher is affected, it releases the view instead.
+//  3. These watchers catch up from the window. At the bulk delete they wait for its events, while their streams serve
+//     other watchers. They share the events until the revision leaves the window.
+//  4. If the events exceed Config.MaxRevisionBytes, they are not kept. Each watcher then reads its own from the store
+//     (large_revision.go).
 
 // view is a pinned read view of one revision's changes; see Source.ChangesAt.
 type view struct {
@@ -107,10 +104,9 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// endBulkLocked stops the live delivery of events to the watchers that the bulk delete b affects, by ending their spans
-// (see [span]). The hub cannot deliver b's events, because it has not loaded them yet. The watchers must catch up by
-// themselves.
-func (h *Hub) endBulkLocked(b *bulk) {
+// detachWatchersLocked stops live delivery to the watchers of the keys that b deletes. The hub has not loaded b's
+// events, so these watchers must catch up by themselves.
+func (h *Hub) detachWatchersLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
 			return
@@ -246,17 +242,18 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete in a [segment] of the window. The caller passes the batches that it is about to read
-// from that segment. bulkOf returns nil if there are no such batches, or if the segment has no bulk delete.
+// bulkOf returns seg's bulk delete if the caller has yet to read it, or else nil. batches holds the caller's unread
+// batches of seg.
 func bulkOf(seg *segment, batches []batch) *bulk {
+	// Without a published batch, reading seg.bulk could race with window.publish.
 	if len(batches) == 0 {
 		return nil
 	}
 	return seg.bulk
 }
 
-// readBulk adds a bulk delete's events to the watcher's next delivery. ok is false if the watcher must wait, either
-// for a later delivery or for the events to be loaded.
+// readBulk adds a bulk delete's events to the watcher's next delivery. ok is false if it cannot do so now: the delivery
+// is full, the events are still being loaded, or they are so large that they need [Stream.ReadLarge].
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):

@@ -49,11 +49,11 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed a PrevKv that w needs for s.events. If so, it returns the
-// compacted revision. Otherwise it returns 0.
+// lostPrevious returns the compacted revision if w wants PrevKv, and a compaction has removed it for an event that was
+// just read. Otherwise it returns 0.
 //
-// If a PrevKv is lost, the caller must end the watch as compacted. etcd does the same with a watch that has fallen
-// behind a compaction.
+// After such a loss, the caller must end the watch as compacted. etcd does the same with a watch that has fallen behind
+// a compaction.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -97,8 +97,7 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 
 // fullAt reports whether the current chunk of events is full, and must end between prevRevision and revision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// A revision is never split across chunks. So an event always fits if it has the same revision as the preceding
-	// event.
+	// A chunk may exceed its limits, because a revision is never split. It counts as full only between two revisions.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
@@ -182,8 +181,8 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readBuffer appends w's next events to s.events. It reads them from [eventBuffer], the cache of one resource's recent
-// events. It returns false if w's keys are not all in one resource, or if that cache cannot supply w's next revision.
+// readBuffer reads w's next events from its resource's [eventBuffer] into the next delivery, and reports whether it
+// could. This works if w watches only one resource, and the buffer can still supply w's next revision.
 func (s *Stream) readBuffer(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)

@@ -48,10 +48,18 @@
 //
 // # Invariants
 //
+// A revision passes three marks, in this order:
+//
+//	window.published  its events are in the window
+//	Hub.appended      its events are in the spans' logs
+//	Hub.fanned        its watchers are queued, so streams may report it as progress
+//
+// The following always holds:
+//
 //  1. The window holds every event with a revision above window.start, up to window.published.
-//     Batches hold whole revisions. For a bulk delete, the window may hold the spans of the deleted
+//     Batches hold whole revisions. For a bulk delete, the window may hold the ranges of the deleted
 //     keys instead of the events (bulk.go).
-//  2. A span's log has no gaps: it holds every event of the span from sequence number span.base
+//  2. A span's log has no gaps: after its oldest event, it holds every event of the span
 //     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
 //     above Hub.appended. So it misses no event. If the log later receives an event that the watcher
@@ -65,8 +73,8 @@
 //     objects.
 //  7. A buffer holds every event of its resource with a revision above eventBuffer.start, up to
 //     window.published, in order. An event is in its buffer before it is published. A resource's
-//     cached objects are read from the store once, and then updated from its buffer. They reflect
-//     every event with a sequence number below objects.next.
+//     cached objects are read from the store once, and then updated from its buffer. The buffer numbers
+//     its events consecutively, and the objects reflect all events before number objects.next.
 //
 // # Concurrency
 //

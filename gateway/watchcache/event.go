@@ -74,8 +74,9 @@ const previousLocks = 64
 // WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
 // compacted. WithPrevious may read from the store.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
-	// NB: check for compaction even if the previous value is cached. Whether PrevKv is included must not depend on the
-	// state of the cache.
+	// As in etcd, leave out PrevKv if the previous revision is compacted.
+	//
+	// NB: do so even if the value is still cached. The answer must not depend on the state of the cache.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}

@@ -57,10 +57,10 @@ type Config struct {
 	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
 	BufferSizes map[string]int
 	// MaxBytes limits the total size of the resources' event buffers, the cached objects, and the previous values
-	// (PrevKv) attached to events. The default is 256 MiB.
+	// (PrevKv) attached to events. Previous values take at most a quarter of it. The default is 256 MiB.
 	//
-	// Previous values take at most a quarter of MaxBytes. If the store is small, the hub keeps fewer events and
-	// previous values; see recentLimit.
+	// So that a small store needs little memory, events and previous values also have limits that grow with the store's
+	// size (see recentLimit).
 	MaxBytes int64
 	// MaxPendingEvents limits the events that are buffered for each watched key or range (see [span]). If one revision
 	// has more events than that, watchers read it from the hub's window of recent events instead. The default is 1024.
@@ -118,9 +118,9 @@ var (
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
-// passEvents is roughly how many events one call of Hub.appendLocked distributes. The call can exceed this number,
-// because it never splits the events of one Publish.
-const passEvents = 512
+// eventsPerPass limits how many events the hub distributes while it holds Hub.mu. A pass can exceed the limit, because
+// it never splits the events of one Publish.
+const eventsPerPass = 512
 
 // Hub delivers events to watchers. Publish may be called before Start; watchers may be added only after Start.
 type Hub struct {
@@ -167,17 +167,14 @@ type Hub struct {
 	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of Hub.attachments may be
 	// taken. The hub releases mu before waking streams.
 	mu sync.Mutex
-	// pos is the hub's position in the window of recent events. All earlier events have been appended to the logs of
-	// the watched ranges (see [span]).
+	// pos is the hub's read position in the window: the next batch to distribute to the spans.
 	pos position
-	// appended is the revision up to which the hub has appended all events to the logs of the watched ranges (see
-	// [span]). Hub.pos is just after this revision.
+	// appended is the last revision that the hub has distributed from the window to the spans' logs.
 	appended int64
 	index    index
-	// passing is true from [Hub.advance] until [Hub.wakeStreams] has woken the watchers that have new events. During
-	// that time the fanned-out revision (Hub.fanned) must not rise. Otherwise a stream could report progress past
-	// events that it has not delivered (invariant 4 in doc.go).
-	passing bool
+	// wakePending is true while the hub has distributed events, but has yet to wake their watchers. Hub.fanned must not
+	// rise meanwhile. Streams report it as progress, and would skip these events (invariant 4 in doc.go).
+	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
@@ -248,14 +245,14 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 		}
 		h.resetLocked(base)
 	}
-	extended := h.window.publish(events, revision, nil)
+	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers, or if the window has a new [segment] of events. In the second case the hub
-	// must advance h.pos, which would otherwise keep the whole linked list of old segments in memory.
+	// Without watchers, wake the hub only once per [segment]. It must still move its read position, which would
+	// otherwise keep all old segments in memory.
 	//
-	// NB: a concurrent Stream.Add cannot miss this batch. Add increments h.watchers before it loads the published
-	// revision. So either Add sees the batch, or the check below sees the new watcher.
-	if extended || h.watchers.Load() > 0 {
+	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
+	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
+	if addedSegment || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
 }
@@ -428,15 +425,16 @@ func (h *Hub) behindWindow() bool {
 	return h.pos.more() || h.pos.seg.evicted.Load()
 }
 
-// skipToTailLocked moves the hub's position to the end of the window without reading the events in between.
-// REQUIRES: h.index is empty, so no watcher depends on the hub for those events.
+// skipToTailLocked makes the hub skip all events in the window that it has not distributed yet.
+//
+// REQUIRES: there are no live watchers (h.index is empty).
 func (h *Hub) skipToTailLocked() {
 	at, appended := h.window.tail()
 	if appended != h.appended {
 		h.previous.clear()
 	}
 	h.pos, h.appended = at, appended
-	if !h.passing {
+	if !h.wakePending {
 		h.fanned.Store(h.appended)
 	}
 }
@@ -451,8 +449,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance appends new events to the log of each watched key or range ([span]), and reports whether more events are
-// waiting. It records the watchers to wake in h.wakeUps. Hub.pass then calls wakeStreams to wake them.
+// advance distributes about eventsPerPass new events to the spans, and reports whether more are waiting. The caller
+// must then call wakeStreams.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -465,12 +463,12 @@ func (h *Hub) advance() (more bool) {
 	default:
 		h.appendLocked()
 	}
-	h.passing = true
+	h.wakePending = true
 	return h.pos.more()
 }
 
-// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then records that these events have
-// been fanned out (see Hub.fanned).
+// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then raises Hub.fanned, which lets
+// streams report these revisions as progress.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -482,9 +480,9 @@ func (h *Hub) wakeStreams() {
 	h.wakeUps = h.wakeUps[:0]
 
 	h.mu.Lock()
-	h.passing = false
-	// [Hub.join] may have raised h.appended while h.mu was released. It does so only to skip events when nothing is
-	// watched. No live watcher needs the skipped events, so they can count as fanned out too.
+	h.wakePending = false
+	// h.appended may have risen since advance, if [Hub.join] skipped events while nothing was watched. No watcher needs
+	// a wake-up for those events, so h.fanned can include them.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -518,19 +516,19 @@ func (h *Hub) announce() {
 }
 
 // appendLocked reads new events from the window, and appends each to the log of every [span] (watched key or range)
-// that contains its key. It stops after about passEvents events.
+// that contains its key. It stops after about eventsPerPass events.
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
-	for n := 0; n < passEvents; {
+	for n := 0; n < eventsPerPass; {
 		at := h.pos
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// First flush the events that were collected for the spans in h.touched, because a bulk delete can end
-				// those spans. The next call handles the bulk delete.
+				// Leave the bulk delete to the next call. It can end live delivery to a span, so the events collected
+				// so far must first reach the spans' logs, after this loop.
 				break
 			}
-			h.endBulkLocked(at.seg.bulk)
+			h.detachWatchersLocked(at.seg.bulk)
 		}
 		h.pos = at
 		if b == nil {
@@ -567,8 +565,7 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim old events from the spans' logs. The loop above queued at most len(h.touched) logs for trimming. Trim two
-	// more than that, so that the trimming does not fall behind.
+	// Trim more logs than this call has added to the queue h.logs, so that the trimming keeps up.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -610,9 +607,9 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// The streams must be woken before the skipped events count as fanned out. Setting h.passing keeps skipToTailLocked
-	// from raising h.fanned.
-	h.passing = true
+	// Keep skipToTailLocked from raising h.fanned. Until the watchers are woken, their streams would take them for up
+	// to date, and report progress past the skipped events.
+	h.wakePending = true
 	h.skipToTailLocked()
 }
 
@@ -638,8 +635,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision arranges for s to be woken once the hub has fanned out all events up to revision (see Hub.fanned). If
-// s already waits for a lower revision, the call has no effect.
+// wakeAtRevision wakes s once Hub.fanned reaches revision, so that s can report that revision as progress. The hub
+// remembers only the lowest revision for each stream, so s must ask again after an earlier wake-up.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

@@ -30,7 +30,8 @@ func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 	})
 }
 
-// PeekLarge is like ReadLarge, but does not count the events as sent.
+// PeekLarge reads a revision that is too large for memory, like [Stream.ReadLarge], but leaves the metric of sent
+// events unchanged. Use it to measure a response before sending it.
 func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	var some []*Event

@@ -9,12 +9,11 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that scales with the store's size. The limit applies separately to each of these
-// caches:
+// recentLimit is a memory limit that scales with the store's size. It applies separately to each of these caches:
 //   - the recent events of all keys ([window])
-//   - the recent events that are kept per resource, summed over all resources ([eventBuffer])
-//   - the newest versions that are remembered for PrevKv ([previousValues])
-//   - the previous values that are attached to events ([attachments])
+//   - the recent events of each resource, summed over all resources ([eventBuffer])
+//   - the keys' current values, which become the PrevKv of future events ([previousValues])
+//   - the PrevKv of past events ([attachments])
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.

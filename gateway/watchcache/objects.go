@@ -178,11 +178,12 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// undoLocked returns the events after the given revision, in order, and the version that each event replaced. ok is
-// false if the cache has dropped any of this data, or if there are more than maxUndo events.
+// changesAfterLocked returns the data needed to roll the cached objects back to revision: the later events, in order,
+// and the version that each replaced. ok is false if some of it has been dropped, or if there are more than maxUndo
+// events.
 //
-// REQUIRES: applyEventsLocked has succeeded.
-func (o *objects) undoLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
+// REQUIRES: the objects are up to date (applyEventsLocked has succeeded).
+func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
 		return nil, nil, false
@@ -213,7 +214,7 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	if kv != nil && kv.ModRevision <= revision {
 		return kv, true
 	}
-	changed, old, ok := o.undoLocked(revision)
+	changed, old, ok := o.changesAfterLocked(revision)
 	if !ok {
 		return nil, false
 	}
@@ -237,7 +238,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	if !o.applyEventsLocked() {
 		return nil, false
 	}
-	changed, old, ok := o.undoLocked(revision)
+	changed, old, ok := o.changesAfterLocked(revision)
 	if !ok {
 		return nil, false
 	}

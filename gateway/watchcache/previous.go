@@ -12,8 +12,8 @@ import (
 //
 // Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the size of the cache. The size counts every recorded event, even if a later event has changed
-	// the same key.
+	// maxBytes limits the size of the cache. The size is overestimated: a key that changes three times counts three
+	// times, although only its newest version is kept.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -51,8 +51,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must be the version from before e's transaction, so do not return a version that this transaction wrote.
-	// Returning nil is always safe, because WithPrevious then reads the version from the store.
+	// If e's transaction has already written this key, previous is too new: PrevKv is the version from before the
+	// transaction. Returning nil is always safe, and only costs a read from the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -64,8 +64,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory used by the attached previous values (PrevKv) and by their events. The events count because
-	// a.events keeps them from being garbage collected.
+	// bytes is the memory that the attached values use. It includes their events too, because attachments.events keeps
+	// them alive.
 	bytes atomic.Int64
 	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64

@@ -4,20 +4,20 @@ import "cmp"
 
 // A progress notification at revision R tells a client that all watchers of the stream have received every event up to
 // R. The client may resume from R, so R has two bounds:
-//   - R must be below every event that a watcher has yet to receive.
+//   - R must be below every undelivered event.
 //   - R must be at least the highest revision that the client has seen (Stream.maxShown).
 //
-// Usually no watcher has pending events, and R is the last revision that the hub has fanned out (Hub.fanned). Under
-// constant load, however, there might never be a revision within both bounds. For example, watcher A has received
-// revision 15 while watcher B still waits for 11. By the time B has received 11, A is at 17.
+// Usually all events are delivered, and R is the hub's revision (Hub.fanned). Under constant load, no R might ever fit.
+// If watcher A has received revision 15 while watcher B still waits for 11, R must be both at least 15 and below 11. By
+// the time B reaches 15, A has moved on.
 //
-// So when the stream cannot answer a progress request, it sets a barrier, at 15 in this example. No watcher receives
-// events above the barrier until all watchers have reached it. The stream sets no barrier while a watcher is catching
-// up on old events, because that may take long.
+// So the stream sets a barrier, at 15 in this example: A pauses there until B has reached it too. The stream sets no
+// barrier while a watcher is catching up on old events, because that may take long.
 
-// RequestProgress asks for a progress Delivery at or above the current revision. Pending requests may share an
-// answer, but a newer request never delays an older one. As in etcd, the request is dropped if the stream has no
-// watchers, or if a watcher starts at a future revision.
+// RequestProgress asks for a progress Delivery at or above the current revision. One Delivery may answer several
+// requests, but an older request never waits for a newer one's revision.
+//
+// As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a future revision.
 func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
@@ -42,8 +42,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// The order matters: read the hub's revision first, and w.queued second. If w is then idle and not queued, it has
-	// received every event up to that revision (invariant 4 in doc.go).
+	// Read the hub's revision before w.queued. The hub queues a watcher for new events first, and raises its revision
+	// afterwards. So in this order, no undelivered event goes unnoticed (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -56,9 +56,10 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but also requires w to have reached minRevision. If ok is false, the caller should try again
-// later: either Stream.Next has more events for w, or the Stream.Wake channel will fire when the hub reaches
-// minRevision.
+// Reached returns the revision to report as w's progress, if w is up to date and has reached minRevision.
+//
+// If ok is false, try again after calling Stream.Next, or when Stream.Wake fires. The hub wakes the stream when it
+// reaches minRevision.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -105,8 +106,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// The stream has no watchers, or a watcher starts above the revision to report. Drop this progress request,
-		// as RequestProgress does. Then try the next pending request, if any.
+		// As in etcd, drop the request if there is no watcher, or if one starts above this revision. The client could
+		// otherwise resume that watch from before its start. Then try the next pending request, if any.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -33,14 +33,14 @@ const (
 	loadAfter = 2
 	// retryAfter is how many list requests must miss the cache before a failed load of a resource's objects is retried.
 	retryAfter = 100
-	// objectsShare limits how much of the cache one resource's objects may take. They are loaded only if they fit into
-	// Config.MaxBytes/objectsShare bytes. Once loaded, they may grow to twice that size.
+	// objectsShare limits one resource's objects to Config.MaxBytes/objectsShare bytes when they are loaded. Afterwards
+	// they may grow to twice that size.
 	//
-	// A resource above this limit is read through the store's block cache, which needs less memory. Caching its objects
-	// would save only a third of a list's CPU time, and would more than double the memory use of a small store.
+	// Larger resources are not worth caching. Lists would need only a third less CPU time than with the store's block
+	// cache, and the memory use of a small store would more than double.
 	objectsShare = 8
-	// unusedAfter is the number of cache hits after which a resource counts as unused, if none of the hits was on that
-	// resource. A load of objects may evict only the objects of unused resources.
+	// unusedAfter protects the objects of recently read resources. A load may evict them only after this many
+	// consecutive cache hits on other resources.
 	unusedAfter = 100
 )
 
@@ -91,10 +91,9 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the start revision for each new [eventBuffer]: the buffer holds its resource's events above origin.
+	// origin is the revision after which a new [eventBuffer] starts.
 	//
-	// Invariant: every resource that has had an event above origin already has a buffer. So a new buffer lacks no
-	// event.
+	// Invariant: a resource without a buffer has had no event since origin. So a new, empty buffer is complete.
 	origin int64
 	// created counts the resource structs created so far. It supplies resource.serial.
 	created int64
@@ -134,10 +133,10 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The lookup and the maxResources check must use the same copy of the map. The same holds under the lock below.
+	// Load the map once for both the lookup and the maxResources check, here and under the lock below.
 	//
-	// With two copies, another goroutine could add this resource in between, and reach maxResources. getOrCreate would
-	// then return nil for an existing resource, whose buffer would silently miss an event.
+	// Between two loads, another goroutine could add this very resource and fill the map. The result would then be nil,
+	// and the resource's buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -243,10 +242,8 @@ func (rs *resources) shrinkBuffers() {
 		if size <= limit {
 			return
 		}
-		// Halve every buffer that is larger than limit / (2 * number of resources).
-		//
-		// The total size exceeds the limit, and the smaller buffers add up to at most limit/2. So the larger buffers
-		// hold more than limit/2. Halving them frees about limit/4 or more, which keeps calls of shrink rare.
+		// Free about a quarter of the limit or more, so that shrinking is rare. Skip the buffers that use at most half
+		// of an equal share. Together they hold at most half of the limit, so the others hold more than half.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
@@ -300,8 +297,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend inserts the events of the revisions in (base, to] before each resource's cached events. prepend is called
-// only once.
+// prepend adds the events that Hub.preload has read at startup to the front of their resources' buffers. The events
+// cover the revisions (base, to]. prepend is called only once.
 //
 // REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {

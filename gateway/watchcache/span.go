@@ -21,25 +21,26 @@ type span struct {
 	// mu guards the fields below, and Watcher.place. It may be taken while Hub.mu is held. No other lock is taken while
 	// mu is held.
 	mu sync.Mutex
-	// log[head:] holds the retained events. Their sequence numbers are base, base+1 and so on.
+	// log[head:] holds the span's recent events. They are numbered consecutively, and log[head] has the sequence number
+	// span.base.
 	//
-	// An event is dropped once all watchers have read it, or once it leaves the hub's [window] of recent events. The
-	// oldest events are also dropped when the log has more than maxEvents.
+	// An event stays until all watchers have read it. It is dropped earlier if the log exceeds maxEvents, or if the
+	// event is too old for the hub's [window].
 	log  []*Event
 	head int
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round is the generation number of sp.idle. takeIdleLocked increments it when it empties sp.idle. So a watcher
-	// with a lower Watcher.round is no longer in sp.idle.
+	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies it when it enters that
+	// list, and can so tell later whether it is still there.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
 	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
 	// themselves.
 	ended bool
-	// endedAt is the last revision that the span's log covered when the hub removed the span. Watchers must catch up on
-	// later events by themselves. endedAt is valid only if sp.ended is set.
+	// endedAt is the revision after which the span got no more events, because of a bulk delete or because the hub fell
+	// behind the window. It is valid only if span.ended is set.
 	endedAt int64
 }
 
@@ -90,8 +91,9 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish marks the span as ended, so that its watchers must catch up by themselves. It empties the span's event log,
-// and returns the idle watchers. The hub's goroutine calls finish with Hub.mu held.
+// finish stops live delivery to the span after the given revision, and empties its log. Its watchers must then catch up
+// by themselves, so the caller must wake the idle ones, which finish returns. The hub's goroutine calls finish with
+// Hub.mu held.
 //
 // REQUIRES: all of the span's events up to the given revision have been added to the log.
 func (sp *span) finish(revision int64) (idle []*Watcher) {

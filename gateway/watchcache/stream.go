@@ -45,8 +45,8 @@ type Watcher struct {
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set when the watcher has read all events in its log (span.log). When new events arrive, the [Hub] queues
-	// the watcher in Stream.inbox. idle stays set until the [Stream] takes the watcher out of that queue.
+	// idle is set while the stream knows of no unread events for the watcher. It is the stream's own view, so it stays
+	// set while the hub's notice of new events waits in Stream.inbox (see Watcher.queued).
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -57,8 +57,8 @@ type Watcher struct {
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards the fields cursor, round and place.
 	cursor int64
-	// round is the generation number (span.round) that the list span.idle had when the watcher was added to it.
-	// Emptying the list increments span.round. So if the two numbers differ, the watcher is no longer in the list.
+	// round tells whether the watcher is still in the list span.idle. It is there only as long as this copy equals
+	// span.round.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -66,8 +66,8 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is a lower bound on the revisions of the watcher's new events. It is valid only while the watcher
-	// is queued. Stream.mu guards it.
+	// queuedFrom is valid while the watcher is in the stream's inbox. The watcher has no unread events below this
+	// revision. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -140,13 +140,13 @@ type Stream struct {
 	// minProgress is the minimum revision that the stream must report in answer to the oldest pending progress request.
 	// It is 0 if no request is pending.
 	minProgress int64
-	// lastRequested is the minimum revision that the stream must report in answer to the newest progress request.
-	// Stream.minProgress holds the minimum for the oldest pending request, and may be lower.
+	// lastRequested was the current revision when the newest progress request arrived, so the answer must reach it. It
+	// is separate from Stream.minProgress, so that new requests cannot keep postponing the answer to an old one.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
-	// barrier, if not 0, is the revision at which the stream pauses its watchers. When all watchers have reached that
-	// revision, the stream can report progress. See progress.go.
+	// barrier, if not 0, is a revision that no watcher may pass until the stream has reported progress. Progress must
+	// not be below an event already sent, so fast watchers must wait for slow ones. See progress.go.
 	barrier int64
 	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
@@ -184,8 +184,9 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether the current cycle of [Stream.Next] continues with a live watcher. It returns false if the
-// cycle is over, or if the next watcher is still catching up on past events.
+// InCycle reports whether another delivery is likely to follow at once. Successive calls of [Stream.Next] go through
+// the watchers that have work, in cycles. InCycle is true if the current cycle has a next watcher, and that watcher is
+// not catching up on past events.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].

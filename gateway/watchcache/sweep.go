@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so it may have ignored the events of resources that did not fit. If such a resource is
-		// cached later, its cached events must not start before the current revision.
+		// Resources that did not fit in the full cache have had their events ignored until now. If one of them gets a
+		// buffer later, that buffer must not claim to cover this time.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

@@ -34,11 +34,11 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the segment's bulk delete, or nil. It must not be read until segment.n is positive. A segment with a bulk
-	// delete has only one batch, which holds any other events of the delete's revision.
+	// bulk is set if this part of the window holds a bulk delete. The delete's revision is then its only batch. Readers
+	// must first see that batch (segment.n > 0), because storing segment.n publishes this field.
 	bulk *bulk
-	// These fields count the segment's bytes and events. window.publish updates both. If the segment holds a bulk
-	// delete, window.grow updates them too.
+	// These fields count the bytes and events in this part of the window. A bulk delete's events are added later, when
+	// they are loaded (window.grow).
 	bytes, events int64
 }
 
@@ -138,11 +138,11 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch of events to the window, and reports whether it began a new [segment]. bulkDelete is nil for
-// an ordinary batch.
+// publish appends a batch of events to the window. bulkDelete is nil for an ordinary batch. The result is true if
+// publish had to add a block ([segment]) to the window.
 //
 // REQUIRES: Hub.publishMu is held, and reset has been called.
-func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (extended bool) {
+func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (addedSegment bool) {
 	before := w.published.Load()
 	// Skip the events of revisions that are already published.
 	for len(events) > 0 && events[0].Kv.ModRevision <= before {
@@ -171,7 +171,7 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	n := seg.n.Load()
 	if n == segmentBatches || n > 0 && (bulkDelete != nil || seg.bulk != nil || seg.bytes >= w.limit()/8) {
 		seg = w.extend(seg, before)
-		n, extended = 0, true
+		n, addedSegment = 0, true
 	}
 	if bulkDelete != nil {
 		w.mu.Lock()
@@ -185,7 +185,7 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	w.events.Add(int64(len(b.events)))
 	w.published.Store(revision)
 	seg.n.Store(n + 1)
-	return extended
+	return addedSegment
 }
 
 // limit returns the soft size limit of the window of recent events, in bytes. Above it, the window drops old events
@@ -195,13 +195,15 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// NB: oldestEnd must be strictly below w.fanned, the last revision that was fanned out to watchers. If the two are
-	// equal, the hub's read position (Hub.pos) may still point into the oldest segment.
+	// The soft limit drops a segment only after the hub has left it.
+	//
+	// NB: oldestEnd == w.fanned is too early. The hub has then read the whole segment, but Hub.pos may still point into
+	// it.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend appends an empty [segment] after seg, and returns the new segment. That segment will hold the events above
-// revision base. extend also drops the oldest segments while the window is full.
+// extend adds an empty block ([segment]) for the events above revision base, and returns it. seg is the window's last
+// block so far. extend also drops the oldest blocks while the window is full.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -223,8 +225,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds to the window's byte and event counts after the events of bulk delete b have been read from the store. It
-// does nothing if b is no longer in the window.
+// grow counts the events of bulk delete b toward the window's size. A bulk delete enters the window without its events,
+// which are loaded later. grow does nothing if b has already left the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
