@@ -24,14 +24,14 @@ const (
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
 // authentication.
 //
-// For example, users.JSONHeader tells the server to ignore the certificate of a JSON call, because the certificate may
-// belong to a proxy. Without that key, the proxy's clients would get the proxy's permissions.
+// For example, users.JSONHeader means "ignore my certificate, which may be a proxy's". If the header were dropped, the
+// inner call would run with the proxy's permissions.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// OnBehalfOf returns a context for calls on the trusted connection, made on behalf of the client in ctx. The calls
-// carry that client's token, certificate and address until release is called.
+// OnBehalfOf lets the server call itself as the client whose request it is serving in ctx. Use the returned context for
+// calls on [Loopback.Trusted]. They carry the client's token, certificate and address until release is called.
 func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {

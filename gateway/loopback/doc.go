@@ -4,10 +4,10 @@
 //
 // # Invariants
 //
-//  1. There are two connections: [Loopback.Trusted] and [Loopback.Untrusted]. A call on the trusted connection can
-//     impersonate a client, but only while that client's own call is running. A call on the untrusted connection
-//     never impersonates a client: its metadata comes from a client, which could forge another client's caller ID.
-//  2. A connection is made at its first use, and never after [Loopback.Shutdown].
+//  1. A call on the [Loopback.Trusted] connection can impersonate a client, by naming it with an ID in the metadata.
+//     The ID is valid only while that client's own call is running. Locks, for example, use this connection.
+//  2. The [Loopback.Untrusted] connection ignores such IDs. It carries JSON calls, whose metadata a client can forge.
+//  3. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.
 package loopback

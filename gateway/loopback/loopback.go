@@ -43,8 +43,8 @@ type Loopback struct {
 	closed bool
 }
 
-// New returns a Loopback. For each connection, the Loopback passes a listener to the callback. The callback must start
-// a goroutine that serves this listener with [Credentials].
+// New returns a Loopback. Its trusted and untrusted connections each dial an in-memory listener of their own. serve is
+// called once for each listener, and must start a goroutine that serves it with [Credentials].
 func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// The race detector must learn that this write happens before the peer's read. syscall.Write tells the detector
-		// so, but unix.Writev does not. So first call syscall.Write with no data.
+		// Tell the race detector that this write happens before the peer's read, which unix.Writev does not do. A dummy
+		// syscall.Write is enough: it synchronizes with all later reads, even though it fails.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

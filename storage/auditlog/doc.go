@@ -15,10 +15,12 @@
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //
 // In this table:
+//   - "(8)" is a length in bytes, and "0" is a zero byte, or eight of them in the 'f' row.
 //   - "resource" is the common prefix of a resource's keys, and "name" is the rest of a key.
 //   - "end" is the request's end time in Unix milliseconds, and "minute" is that time in minutes.
-//   - "class" is an index into durationClasses.
-//   - "sequence" is roughly the Unix time in nanoseconds, so it keeps growing even if the log is lost.
+//   - "class" separates short requests from long ones, which keeps searches fast (see durationClasses).
+//   - "sequence" is roughly the Unix time in nanoseconds. So even if the log is lost, new entries sort after the other
+//     members' cursors.
 //
 // The layout is part of the file format, and should not be changed.
 //

@@ -123,8 +123,8 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests in an answer from another member's [Log.Outbox]. It skips a request if this
-// member's history of the key does not reach back to the request's end time (see Config.Horizon).
+// decodeAnswer decodes the requests in an answer from another member's [Log.Outbox]. It skips requests that are too old
+// to match any version in this member's history (see Config.Horizon).
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

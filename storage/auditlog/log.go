@@ -44,15 +44,15 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the size at which an outbox entry, or an answer of [Log.Outbox], is full. Other members copy
-	// audit requests from the outbox.
+	// maxEntryBytes is the target size of a batch of requests that other members copy. It applies both to the stored
+	// batches (outbox entries) and to the answers of [Log.Outbox].
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
-	// maxDecoded limits the number of requests that one call of Find decodes. It is larger than maxFound, because Find
-	// discards the decoded requests that began too late to match.
+	// maxDecoded limits the number of requests that one call of Find decodes. It exceeds maxFound, because Find also
+	// has to decode some requests that began after the interval it searches.
 	maxDecoded = 16 * maxFound
 )
 

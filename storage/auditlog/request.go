@@ -44,8 +44,9 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request is known to have written the object at Revision. That is known for an update that
-	// specified a resourceVersion and got a different one in the response.
+	// Wrote is set if this request certainly created Revision. Revision alone does not prove that, because an update
+	// that changes nothing returns an earlier writer's revision. The proof is a response whose resourceVersion differs
+	// from the one that the update specified.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`

@@ -33,8 +33,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are older than their key's retained history (see [Config.Horizon]). If the log still
-// exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
+// trim deletes the requests that are too old to match any version in the history (see [Config.Horizon]). If the log
+// still exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
@@ -64,8 +64,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given time, or before [Config.Horizon]. It returns a lower
-// bound on the end times of the remaining requests. Both the argument and the result are Unix times in minutes.
+// deleteBefore deletes the requests that ended before floor or before [Config.Horizon], whichever is later. No
+// remaining request ended before oldest. Both floor and oldest are Unix times in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -89,8 +89,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes old entries from the outbox, the table from which other members copy requests. An entry is old if
-// it was written before the given time, or more than Config.CatchUp ago.
+// trimOutbox deletes the outbox entries that are older than Config.CatchUp, the time that other members have to copy
+// them. It also deletes those written before floor, the cutoff that trim chooses when the log is full.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -99,9 +99,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are normally timestamps. The newest one lies in the future, so the clock was once far ahead.
-		// Each entry since then has the previous number plus 1, which does not show its age. So keep a fixed number of
-		// entries.
+		// An entry's number is max(now, previous+1). The clock was once far ahead, so the numbers no longer show the
+		// entries' age. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

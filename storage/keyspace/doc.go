@@ -15,10 +15,9 @@
 //
 //  1. The result of a read does not depend on which groups own its keys. A single store with the rows
 //     of all groups would give the same result.
-//  2. A compaction takes effect in all groups at once. Space.Compacted is raised before any store is
-//     compacted, and every read checks Space.Compacted before it reads a store. So every group refuses
-//     reads at revision r as soon as one such read has been refused, or Space.Compacted has returned
-//     a revision above r.
+//  2. A compaction takes effect in all groups at once: after any caller has seen that a revision is
+//     compacted, no group accepts a read at it. To ensure this, every read first checks Space.Compacted,
+//     which is raised before any store is compacted.
 //  3. An accepted read finds every row that it needs, because the store checks the compacted revision
 //     again after it has opened its read view.
 //

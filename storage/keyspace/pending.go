@@ -8,8 +8,8 @@ import "slices"
 type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64
-	// revisions holds the revisions of all pending compactions, in ascending order. If only the newest were kept, a
-	// lagging member might never compact: each new compaction would replace the revision before the member reached it.
+	// revisions holds the revisions of all pending compactions, in ascending order. Keeping only the newest would be a
+	// moving target: a member that always lags might never reach it, and so never compact.
 	revisions []int64
 }
 

@@ -12,13 +12,13 @@
 // # Invariants
 //
 //  1. Within an epoch, each revision is handed out once, and is greater than the previous one.
-//  2. The current revision ([Line.Present]) never decreases. On the sequencer, it is the greatest revision
-//     that any group has applied locally. On another member, it is the greatest revision that the member has
-//     returned to a client or has learned of.
+//  2. The current revision ([Line.Present]) is the newest that this member may report to clients. It never
+//     decreases. The sequencer raises it when any group applies a change. Another member raises it when it
+//     learns of a newer revision, even one that it has not applied yet.
 //  3. The closed revision ([Line.Closed]) never decreases. This member has applied all changes up to that
 //     revision, in all groups. No new change will appear at or below it.
 //  4. Events are published once, in revision order, in whole revisions, and only up to the closed revision.
-//     If some events cannot be published, Sink.Restored is called.
+//     Events can be missing, for example after a group is restored from a snapshot. Sink.Restored reports the gap.
 //
 // All methods may be called concurrently. A callback runs on the goroutine whose call caused it,
 // and must not block. No lock is held during a callback, except that calls of the Sink are serialized.

@@ -15,8 +15,8 @@ type Sink interface {
 	// Publish receives the next events in revision order, possibly none. The sink is then up to date as of closedRev
 	// (see [Line.Closed]). A revision is never split between calls.
 	Publish(events []*mvccpb.Event, closedRev int64)
-	// PublishBulk is like Publish, for one revision that deletes many keys at once. These keys are passed as spans, and
-	// have no entries in events. The sink can read their delete events from the stores.
+	// PublishBulk is like Publish, for one revision that deletes many keys at once. spans describes the deleted keys,
+	// and events holds only the revision's other changes. The delete events can be read from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored tells the sink to skip ahead: all groups have applied every change up to the given revision. The sink
 	// does not receive the events of the skipped revisions.
@@ -40,11 +40,10 @@ type Config struct {
 	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members. A Promise names the
 	// log indexes at which a revision is closed.
 	Tell func()
-	// MaxHeldBytes limits the total size of the events that wait to be published. The default is 64 MiB. An event waits
-	// until all groups have applied every change up to its revision. The revision with the most bytes is exempt from
-	// the limit.
+	// MaxHeldBytes limits the total size of the events that wait for a slower group before they can be published. The
+	// default is 64 MiB. The largest revision does not count, so that one huge write cannot exceed the limit.
 	//
-	// If the limit is exceeded, the Line drops the waiting events, and later reports the gap with Sink.Restored.
+	// Above the limit, the Line drops the waiting events. It later tells the sink to skip them (Sink.Restored).
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -55,8 +54,10 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These fields hold the revisions that [Line.Present], [Line.Closed] and [Line.Published] return. Writing l.present
-	// or l.closed requires mu. Writing l.published requires publishMu, or mu if Config.Sink is nil.
+	// These revisions can be read without a lock:
+	//   - present is the current revision, the newest that clients may be told. Write it under mu.
+	//   - closed is the revision up to which all groups have applied every change. Write it under mu.
+	//   - published is how far the sink has been updated. Write it under publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -70,14 +71,13 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest revision that was applied when this member's last epoch ended. It rises if more
-	// revisions of that epoch are applied afterwards. Later sequencers hand out only revisions above ownRevision.
-	//
-	// ownRevision is 0 while this member is the sequencer.
+	// ownRevision is the newest applied revision as of this member's last epoch, counting that epoch's late writes.
+	// Later sequencers hand out only greater revisions, so this member knows of every change up to ownRevision. It is 0
+	// during an epoch.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]). A report
-	// normally raises [Line.Present] at once. If this member is itself the sequencer, Present rises to seenRevision
-	// only when the epoch ends.
+	// seenRevision is the greatest revision that another sequencer has reported. A deposed sequencer can get such a
+	// report before it notices that it was replaced. It keeps the revision here until its epoch ends (see
+	// [Line.ObserveRevision]).
 	seenRevision int64
 	// multiOutstanding holds the revisions of multi-group requests. A revision stays here until all groups have applied
 	// it.
@@ -161,11 +161,11 @@ func (l *Line) revisionLocked() int64 {
 	return rev
 }
 
-// Begin starts this member's epoch. The epoch's revisions are above every revision that this member has applied. Begin
-// returns false if the epoch has already ended.
+// Begin makes this member the sequencer for the given epoch. New revisions continue after the greatest applied one.
+// Begin returns false if another sequencer has taken over in the meantime.
 //
-// REQUIRES: epoch is greater than all earlier epochs, and every multi-group transaction that the core group has decided
-// is complete in all groups (docs/protocol.md, 6).
+// REQUIRES: epoch is greater than all earlier epochs.
+// REQUIRES: all groups have applied every committed multi-group transaction (docs/protocol.md, 6).
 func (l *Line) Begin(epoch uint64) (ok bool) {
 	l.update(func() {
 		if epoch <= l.epoch {
@@ -178,9 +178,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// Refuse the epoch, because a newer sequencer exists. That sequencer has reported a revision that this
-			// member has not applied (see [Line.ObserveRevision]). If the epoch began, [Line.Closed] would wrongly
-			// advance to the unapplied revision.
+			// This member has applied everything from earlier epochs, so the reported revision comes from a newer
+			// sequencer. Refuse the epoch. A sequencer treats its current revision as applied, and would close it.
 			return
 		}
 		ok = true
@@ -192,8 +191,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 	return ok
 }
 
-// End ends this member's epoch as the sequencer. Revisions that it has handed out but not yet applied have an unknown
-// outcome.
+// End ends this member's epoch as the sequencer. Writes in flight may still be applied. If they are not, the next
+// sequencer may reuse their revisions.
 func (l *Line) End() { l.update(l.endLocked) }
 
 func (l *Line) endLocked() {
@@ -218,25 +217,24 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Track the revision only if the group is still in this member's epoch. A group in a later epoch will never apply
-	// this change, and the later sequencer may reuse the revision.
+	// Make reads of the group wait for this revision, unless a newer sequencer has already taken over the group. In
+	// that case the change will never be applied, and its revision may be reused.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares which groups the multi-group requests may change, and replaces the previous set. The set
-// applies to both outstanding and later requests. A request's revision counts as unapplied in every group of the set
-// until SettleMultiGroup is called.
+// SetMultiGroupScope sets the groups whose reads must wait for unfinished multi-group requests. The new set takes
+// effect at once, also for requests that already have a revision. SettleMultiGroup ends the wait.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.multiGroups = groups
 }
 
-// NextMultiGroup allocates the next revision for a multi-group request. The revision counts as unapplied until
-// SettleMultiGroup is called. [Line.SetMultiGroupScope] selects the groups that this affects.
+// NextMultiGroup hands out the next revision for a multi-group request. The revision is not closed until
+// SettleMultiGroup is called. Meanwhile, reads at that revision wait in the groups given to [Line.SetMultiGroupScope].
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -245,7 +243,8 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.lastRevision
 }
 
-// NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
+// NextMultiGroupAt reserves the given revision for a multi-group request, and moves the revision counter to it. The
+// revision is not closed until SettleMultiGroup is called.
 //
 // REQUIRES: every revision that was handed out to a group has been applied.
 // REQUIRES: the chosen revision is above all applied revisions.
@@ -294,14 +293,13 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: the group has applied entries of a later epoch, so end this member's epoch first. During its epoch, a
-		// member assumes that it knows every unapplied revision. That is no longer true once a later sequencer hands
-		// out revisions.
+		// NB: a newer sequencer has taken over this group. End this member's epoch before the closed revision is
+		// recomputed. Otherwise this member could close revisions that the newer sequencer still has in flight.
 		l.endLocked()
 	}
 	if fenced {
-		// The batch begins with a new sequencer's fence, after which the group drops the entries of earlier epochs. So
-		// forget the revisions that were handed out to the group but not applied. The new sequencer may reuse them.
+		// A new sequencer has taken over the group. The old epoch's remaining writes will never be applied, so stop
+		// waiting for their revisions. The new sequencer may reuse them.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -319,8 +317,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked handles a revision that this member handed out, but applied only after its epoch had ended.
-// It raises [Line.Present] to that revision, because the write's response will still report it.
+// appliedAfterEpochLocked records a write that was applied only after this member stopped being the sequencer. The
+// client will still get the write's revision. So the current revision must rise too, or it would seem to go back.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -336,7 +334,7 @@ func (l *Line) update(fn func()) {
 // settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
 // waiters.
 //
-// The outcome holds the changes that l.groups[groupIndex] has just applied, if any.
+// If a group has just applied changes, pass its index and those changes. Otherwise pass an empty Outcome.
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -409,9 +407,8 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has reported the revision, but this member's own epoch has not ended yet. During an epoch,
-		// findClosedLocked assumes that l.present is an applied revision. Raising l.present now would therefore close
-		// revisions that are not applied.
+		// A newer sequencer exists, but this member still acts as one. Defer the report until the epoch ends. A
+		// sequencer treats its current revision as applied, so raising it now would close unapplied revisions.
 		return
 	}
 	l.raisePresent(revision)

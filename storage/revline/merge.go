@@ -21,8 +21,8 @@ type merge struct {
 	maxBytes int
 	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
 	last heldRevision
-	// largest is the queued revision whose events take the most bytes. It is reset when those events leave the queues,
-	// so it can be an underestimate.
+	// largest is the queued revision whose events take the most bytes. When those events leave, the remaining revisions
+	// are not measured again. So a larger one may be queued.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
@@ -68,9 +68,11 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake adds a group's newly applied events to the merge. It then removes all events at or below the closed
-// revision (see [Line.Closed]), and returns them as publications, in order. dropped reports whether queued events were
-// discarded to stay within maxBytes.
+// addAndTake queues a group's newly applied events. It then removes all events up to the closed revision, and returns
+// them as updates for the [Sink], in order.
+//
+// dropped reports whether the remaining events exceeded the size limit and were discarded. A later update tells the
+// sink to skip them.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -129,11 +131,11 @@ func (m *merge) resetLargestUpTo(removedRev int64) {
 	}
 }
 
-// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did. The revision with
-// the most bytes (m.largest) does not count against the limit.
+// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did.
 //
 // NB: even events that are ready to be published are dropped, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
+	// Do not count the largest revision, so that a revision of any size can be published.
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
 	}
@@ -163,9 +165,11 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes and returns the bulk deletes at or below the closed revision, together with the queued events up to
-// the last of these deletes. The result is in revision order. Each revision with a bulk delete gets its own
-// [publication].
+// takeBulk removes the bulk deletes up to the closed revision, and returns them as updates for the [Sink]. Earlier
+// events must be published first, so it takes those too.
+//
+// For example, a bulk delete at revision 7 yields one update for the events up to 6, and one for revision 7. Events
+// after 7 stay queued.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -183,8 +187,10 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take removes and returns the events at or below closedRev. If missingRev is not 0, the events up to missingRev are
-// unavailable.
+// take removes and returns the events at or below closedRev.
+//
+// Events can be lost to a snapshot or to the size limit. take then also returns the revision to which the sink must
+// skip before it receives the events. Otherwise that result is 0.
 func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
 		missingRev = min(m.missingRev, closedRev)
@@ -248,12 +254,11 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue that holds the oldest event, or nil if no event is at or below the closed revision.
+// next returns the queue with the oldest event, or nil if no event is at or below the closed revision.
 //
-// The caller may take that queue's events that sort before endPos. These events are at or below the closed revision,
-// and are older than every event in the other queues.
+// The caller may drain that queue up to endPos, exclusive. endPos is the oldest event of the other queues, or the end
+// of the closed revision if that comes first.
 func (m *merge) next(closed int64) (oldest *eventQueue, endPos eventPosition) {
-	// endPos starts just past the closed revision. The loop lowers it to the head of each queue that is not selected.
 	endPos = eventPosition{closed + 1, 0}
 	for i := range m.queues {
 		q := &m.queues[i]

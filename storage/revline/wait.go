@@ -131,26 +131,26 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether the given groups have applied all their changes at or below revision. It is for
-// a member that has stopped being the sequencer, and returns false while the member still has that role.
-//
-// It also returns false if revision is above Line.ownRevision, because a later sequencer might have assigned it.
+// HasAppliedOwnChanges reports whether a former sequencer can read the given groups at revision without waiting. That
+// is the case if revision is not newer than this member's last epoch, and the groups have applied every change up to
+// it. It returns false while this member is the sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Later sequencers hand out only revisions above l.ownRevision. So up to l.ownRevision, every unapplied change
-	// comes from this member, and outstandingLocked knows about it.
+	// This member knows which of its own writes are still unapplied. It does not know that for a later sequencer's
+	// writes, whose revisions are all above l.ownRevision.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
-// CompleteRevision returns a revision up to which this member has applied every change in the given groups. The result
-// is at least [Line.Closed] and at most [Line.Present]. It relies on each group applying its changes in revision order.
+// CompleteRevision returns a revision up to which this member has applied every change in the given groups. It ignores
+// the other groups, so the result can be above [Line.Closed]. It is never below Closed, or above the current revision.
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	rev := l.present.Load()
 	for i := range l.groups {
 		if groups.Has(l.groups[i].id) {
+			// A group applies changes in revision order, so it has every change up to its last one.
 			rev = min(rev, l.groups[i].revision)
 		}
 	}
