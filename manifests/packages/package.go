@@ -157,8 +157,8 @@ func (r *release) followerUnit() ([]byte, error) {
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
-// units returns the package's two systemd units that run members. The first is the template pebbledash@.service. The
-// second is a plain unit, which runs the one member that is configured in pebbledash.env.
+// units returns the two systemd units with which the deb or rpm runs members. The template runs one member for each
+// instance name, such as pebbledash@m1. The plain unit runs a single member, configured in pebbledash.env.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {

@@ -70,9 +70,10 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
 }
 
-// jwts issues and verifies JSON web tokens. A token contains a user name and an auth revision. Verify accepts a token
-// until it expires, even if the user or the password has changed. However, such a change raises the auth revision, and
-// permission checks on keys reject a token with an older revision.
+// jwts issues and verifies JSON web tokens. A token contains a user name and the auth revision at login.
+//
+// Changing a user or a password raises the auth revision, so older tokens lose access to keys. But they pass Verify
+// until they expire, and [State.CheckAdmin] ignores their revision.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if this server only verifies tokens

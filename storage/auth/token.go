@@ -52,19 +52,18 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // other members. So a login needs no write to the store, and every member can verify any token. The signing keys are
 // rotated, and exist only in memory.
 //
-// The signature also covers a random secret from the auth table. Disabling authentication deletes the secret, and so
-// invalidates all tokens.
+// Every signature also depends on a random secret in the auth table. Disabling authentication deletes the secret, and
+// so invalidates all tokens.
 //
 // As in etcd, a token expires one TTL after its last use. Members do not tell each other about uses, so:
 //   - A member may refuse a token that is still in use at another member. The client then logs in again.
-//   - A member that sees a token for the first time counts the TTL from the time of issue. It uses the issuer's clock
-//     for this, because clocks differ.
+//   - A member that sees a token for the first time counts the TTL from the time of issue.
 //
 // As in etcd, a restarted member refuses the tokens that it issued before the restart.
 //
 // There are two token formats:
 //   - versionOwn is signed with the member's own key.
-//   - versionShared is signed with the auth table's secret. It is weaker, because that secret is in every backup.
+//   - versionShared is signed with the secret alone. It is weaker, because the secret is in every backup.
 //
 // Older releases support only versionShared, so all members issue that format while the cluster may contain an older
 // release. After the cluster switches to versionOwn, members accept versionShared tokens for at most one more TTL (see
@@ -102,11 +101,10 @@ type seenToken struct {
 //	processID  uint64   the ID of the issuer's process
 //	serial     uint64   a counter in that process
 //	issued     int64    Unix seconds on the issuer's clock
-//	since      uint64   User.Since
+//	since      uint64   the auth revision at which the user's password was set (User.Since)
 //	user       bytes
-//	signature  32 bytes HMAC-SHA256 of the bytes above. In version 1 the HMAC key is the
-//	                    auth table's secret. In version 2 the HMAC key is the issuer's
-//	                    signing key, and the secret is appended to the signed bytes
+//	signature  32 bytes version 1: HMAC-SHA256(the auth table's secret, the bytes above)
+//	                    version 2: HMAC-SHA256(the issuer's key, the bytes above + the secret)
 const (
 	versionShared  = 1
 	versionOwn     = 2
@@ -166,12 +164,12 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the HMAC of an encoded token, computed with the given key. In the format [versionOwn], the HMAC also
-// covers the auth table's secret.
+// sign returns the HMAC of the encoded token b, computed with the given key.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
 	if b[0] == versionOwn {
+		// The key is one member's own. Mix in the cluster's secret, so that deleting it invalidates the token.
 		mac.Write([]byte(secret))
 	}
 	return mac.Sum(nil)
@@ -227,8 +225,8 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 	if field(0) == t.member && field(1) != t.processID {
 		return nil
 	}
-	// The token's age is measured on the issuer's clock. That clock is unknown until this process has had contact with
-	// the issuer.
+	// Clocks differ, so measure the token's age on the issuer's clock. This process knows that clock only after it has
+	// had contact with the issuer.
 	theirs, met := t.cluster.TimeOf(field(0))
 	if !met {
 		return nil

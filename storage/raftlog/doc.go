@@ -6,8 +6,8 @@
 // When a segment is full, a new one is started. The new segment reuses the file of the oldest obsolete
 // segment, because a sync takes half as long if the file does not grow.
 //
-// A few entries of one group could keep an old segment in use. So a short log that begins in an old
-// segment is copied to the new segment. The old segment can then become obsolete.
+// A segment is obsolete only when no group needs it, so an idle group could keep it forever. If such a
+// group has few entries, they are copied to the new segment. If it has many, they stay in place.
 //
 // # Format
 //
@@ -19,7 +19,8 @@
 //	item     kind (1), group (2), and by kind:
 //	  'f'    number (8): the oldest segment that is needed; group is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
-//	         the state of a log. Each segment begins with one such item per group
+//	         the state of a log, which begins after index and ends at last index.
+//	         Each segment begins with one such item per group
 //	  'r'    index (8), term (8): all entries are dropped, the log begins after index
 //	  't'    index (8), term (8): the entries up to index are dropped
 //	  'e'    index (8), term (8), type (1), length (4), checksum (4), data: an entry. It

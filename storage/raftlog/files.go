@@ -93,8 +93,9 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry of the log, in index order. The segment numbers never decrease along the
-	// slice. While the log is being loaded, an entry that has not been found yet has segment number 0.
+	// entries holds the location of each entry of the log, in index order. Once the log is loaded, the segment numbers
+	// never decrease along the slice. Loading learns the log's length first, and uses segment number 0 as a placeholder
+	// until it reads the entry.
 	entries []place
 }
 

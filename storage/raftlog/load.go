@@ -93,8 +93,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// The first record of each segment holds the number of the oldest segment that is still needed. Read that
-	// number from the newest segment that has a complete record.
+	// Each file begins by naming the oldest file that was needed when it was created. Use the newest file's answer. A
+	// crash may have torn that first record, so fall back to earlier files.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -107,10 +107,9 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed segment, but stop at a gap in the segment numbers.
-			//
-			// The segments before a gap are obsolete, even if they were still needed when segment s was created. They
-			// exist only because a crash interrupted or undid their removal.
+			// Walk back to the file that s names, but stop at a gap in the numbers. More files may have become obsolete
+			// since s was created. Files are removed oldest first, so any before a gap are leftovers of a removal that
+			// a crash interrupted or undid.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// minCopyAge is the age, in segments, at which a group's short log is copied to the newest segment. A log's age is
-	// that of its first entry. Without the copy, an idle group would prevent old segments from being reused or removed.
+	// minCopyAge keeps an idle group from pinning old segments, which all groups share. Once a group's first entry is
+	// this many segments behind the newest, its entries are copied forward if they fit (see maxCopyFraction).
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is how many zeros are appended to a segment at a time, for later records to overwrite. Overwriting
-	// takes half as long as appending.
+	// fillBytes is how much space is preallocated with zeros at a time. The many records that then overwrite the zeros
+	// do not grow the file, which halves the time of their syncs.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels these writes in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -101,15 +101,16 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill preallocates space for a short record by extending the segment with zeros. Overwriting zeros is faster than
-// appending. fill does nothing for a long record, because writing the zeros would cost more time than it saves.
+// fill extends the segment with zeros if the next record, of the given size, would grow the file. One fill makes room
+// for many records, and they sync faster because the file's size does not change.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
+	// For a long record, writing the zeros would cost more time than it saves.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros one page at a time. The kernel would cache one large write as a single unit. Each small record
-	// would then dirty that whole unit, instead of only its own pages.
+	// Write the zeros one page at a time. After one large write, the kernel would cache them as one large folio. Each
+	// small record would later dirty the whole folio, and its sync would write far more data than needed.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -155,8 +156,9 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries to copy to the new segment, so that an idle group does not pin old
-// segments. A group's log is copied if it is short and begins in an old segment.
+// entriesToCopy returns the entries to move from old segments to the new one. All groups share the segments, so a few
+// entries of an idle group would otherwise keep old files from being reused. A group's entries are moved all together,
+// and only if they fit (see maxCopyFraction).
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

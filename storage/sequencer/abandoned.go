@@ -21,19 +21,19 @@ type StoredReplica struct {
 
 // Findings is the result of [FindAbandoned].
 type Findings struct {
-	// FirstAbandoned holds the index of each replica's first abandoned entry, or 0 if none is found. No entry from that
-	// index on was ever committed.
+	// FirstAbandoned holds one log index for each replica given to FindAbandoned. The replica's entries from that index
+	// on were provably never committed. The index is 0 if there is no such proof.
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is the ID of the first multi-group change whose decision is missing from core's log, although
-	// another group has logged or applied its part of the change. It is 0 if no decision is missing.
+	// MissingDecision is not 0 if this member has only a part of a committed multi-group change. That happens if
+	// another group received its part while core's replica lagged behind.
 	//
-	// The ID is the index that the decision should have in core's log. Any entries that this member has in core's log
-	// at or after that index were never committed.
+	// The value is the index at which core's log should have the first such change. The cluster committed the change at
+	// that index, so any local entries from there on were never committed.
 	MissingDecision uint64
-	// Unverified is set if FindAbandoned could not check a multi-group change, because a group has already compacted
-	// the revisions that the check needs. The change's entry in core's log might never have been committed.
+	// Unverified is set if a decision may be missing although MissingDecision does not report it. A group has applied a
+	// multi-group change, but has compacted the revisions needed to compare it with core's log.
 	Unverified bool
 }
 
@@ -41,9 +41,8 @@ type Findings struct {
 // next epoch began. The next sequencer may have reused their revisions, so --force-new-cluster must not commit them.
 // replicas[0] must be core's replica.
 //
-// NB: FindAbandoned reports an entry only if another group's data proves that it was never committed (see
-// [survey.isAbandoned]). An index above the stored commit index is no proof, because a crash can leave the commit
-// index behind acknowledged writes.
+// NB: it reports an entry only with proof, such as a newer write in another group that reuses the entry's revision (see
+// [survey.isAbandoned]). The stored commit index is no proof: after a crash, acknowledged writes can lie above it.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -82,9 +81,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// A completion proves that a decision was committed at a certain index of core's log. If this member's entry at
-	// that index is abandoned, then its log lacks the real decision. Comparing effects cannot always detect this case,
-	// because the abandoned entry may have the same effects as the real decision.
+	// Some group has its part of a change that core committed at index s.lastCompleted. If core's local log is
+	// uncommitted at that index, it lacks the real change. The earlier checks can miss this: they compare only effects,
+	// and the uncommitted entry may happen to have the same ones.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -95,25 +94,25 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds, for each group and epoch, the first unapplied log entry that creates revisions. Entries of
-	// kind [group.KindCompletion] are ignored.
+	// firstWrites shows at which revision each epoch started to write in each group's unapplied log. isAbandoned uses
+	// it to find reused revisions. Completions do not count, because they can carry an older epoch's revisions.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions of the last multi-group change that core has applied, for each group other than
-	// core.
+	// decision holds the revisions that the change decisionID writes in each group other than core. A change is a batch
+	// of requests, so it can have several revisions.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps a revision to the ID of the committed multi-group change that created it. The map covers:
-	//   - the last multi-group change that core has applied
-	//   - the multi-group changes that another group has logged but not yet applied
+	// decidedBy maps revisions to the IDs of the committed multi-group changes that own them. Any other entry with such
+	// a revision was never committed. The map is filled from core's last applied change, and from the completions in
+	// the other groups' unapplied logs.
 	decidedBy map[int64]uint64
-	// lastCompleted is the ID of the newest multi-group change that has a completion entry in some group, whether
-	// applied or only logged. A change's ID is the index of its decision entry in core's log.
+	// lastCompleted is the newest multi-group change of which a group other than core has logged or applied a part. It
+	// is given as the change's ID, which is its index in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the effects of multi-group changes, with one element for each change and group. It covers only the
-	// entries of core's log that are not known to be committed.
+	// parts holds the possibly uncommitted decisions in core's log, split into their effects on each other group. They
+	// are compared with the effects that those groups really received.
 	parts map[partID]loggedPart
 }
 
@@ -130,8 +129,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry records an unapplied entry of the core group's log. A committed entry advances s.coreCommitted. If an
-// uncommitted entry decides a multi-group change, its effects on the other groups are saved in s.parts.
+// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that might not be committed, it
+// saves the effects on the other groups, to be compared with those groups' logs and states.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -152,13 +151,13 @@ func (s *survey) noteMismatch(id uint64) {
 	}
 }
 
-// checkAppliedCompletion takes the last multi-group change that the given store has applied, and checks that core's log
-// has the matching decision. It records a mismatch in s.MissingDecision.
+// checkAppliedCompletion checks that core's log contains the last multi-group change that the store has applied. If
+// not, this member has only a part of that change, and s.MissingDecision is set.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// A matching ID is not enough, because the ID is only an index in core's log. A newer sequencer may have logged
-	// another multi-group change at that index. So also check that the group has applied the expected effects.
+	// Core's log has a decision at the right index, but it may be a stale one. A newer sequencer may have committed a
+	// different decision at that index. So check that the group has applied this decision's effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -185,15 +184,15 @@ type loggedWrite struct {
 	index, epoch uint64
 	// completed is the ID of the last multi-group change that the group's log completes before this entry.
 	completed uint64
-	// byGroup holds the entry's revisions in each group that it changes. Only the entry that decides a multi-group
-	// change ([group.KindDecision]) has revisions in several groups.
+	// byGroup holds the revisions at which the entry changes each group's keys. Only a [group.KindDecision] entry
+	// changes several groups.
 	byGroup map[mvcc.GroupID][]int64
 	// revisions holds all revisions that this log entry creates, sorted. It is not empty.
 	revisions []int64
 }
 
-// readLog adds the unapplied entries of a replica's raft log to the survey. It returns the writes that are not known to
-// be committed. It never returns a completion, because core has already committed that multi-group change.
+// readLog adds the unapplied entries of a replica's raft log to the survey. It returns the writes that might be
+// uncommitted.
 //
 // REQUIRES: core's log is read first.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
@@ -249,11 +248,10 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new epoch completes all committed multi-group changes before it writes, and its writes get higher revisions. So
-	// the first write of a newer epoch proves that the candidate was not committed, in either of two cases:
-	//   - The write's first revision is not above all of the candidate's revisions.
-	//   - The candidate is a multi-group change with a part in the write's group, but that group logged the write
-	//     without completing the part first.
+	// Had cand been committed, every newer epoch would have applied it in all its groups, and then continued above its
+	// revisions. So cand is abandoned if a newer epoch's first write does either of these:
+	//   - It starts at or below cand's highest revision.
+	//   - It is in another group that cand changes, and that group's part of cand does not precede it.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -261,14 +259,13 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// Compare the candidate with the last multi-group change that core has applied. If a group logged the candidate
-	// before completing that change, it would apply the candidate first. A group applies revisions in increasing order.
-	// So if such a candidate was committed, its revisions are below those of the group's part of the change.
+	// cand is abandoned if it would make its group apply revisions out of order. For example, cand writes revision 9,
+	// but the group has yet to log its part of a committed multi-group change at revision 8.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
-	// No two committed changes share a revision. So the candidate was not committed if a committed multi-group change
-	// has one of its revisions. The exception is a candidate that is itself the decision of that change.
+	// cand is abandoned if it shares a revision with a different, committed multi-group change. Committed changes never
+	// share a revision.
 	for _, revision := range cand.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
 			return true, nil
@@ -293,8 +290,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		// No conflict: w is a multi-group write, and this group may have applied its part of w.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
-		// The other group has reached the revision at which its part of the log entry w begins, but has not applied
-		// that part. So w was not committed.
+		// A group applies revisions in order. Had w been committed, this group could not have reached its current
+		// revision without applying its part of w. But it has.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

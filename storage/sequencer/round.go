@@ -55,8 +55,8 @@ type round struct {
 	// pendingCallbacks counts the callbacks that must still arrive before the [round] can take its next step.
 	pendingCallbacks int
 	effects          []evaluate.GroupEffects
-	// coreEffects holds the requests' effects on the core group. It is used only if the [round] is committed as a
-	// [group.KindDecision] entry.
+	// coreEffects is the core group's share of effects. It is used only if the batch changes several groups. A batch
+	// that changes one group is proposed directly from effects.
 	coreEffects []byte
 	// encodedEffects is the encoded form of round.otherEffects. It is logged in core's [group.KindDecision] entry.
 	encodedEffects []byte
@@ -67,8 +67,8 @@ type round struct {
 	stop    context.CancelFunc
 	// startTime is when this [round] began to block its groups. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// pause is nil unless this [round] serves a call of [Sequencer.Pause]. In that case the round stops evaluation in
-	// all groups, until the caller resumes them or the epoch ends.
+	// pause is the call of [Sequencer.Pause] that this round serves, or nil. A pause stops evaluation in all groups,
+	// until the caller resumes them or the epoch ends.
 	pause *call
 }
 
@@ -141,9 +141,9 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's groups now, not when it is enqueued. A lease revocation needs every group in
-		// which the lease has keys. While the revocation is queued, an earlier [round] can attach the lease to a key in
-		// another group. No round is running now, so the set of groups cannot grow.
+		// NB: determine the request's groups only now, because they can grow while it is queued. For example, a lease
+		// revocation needs every group that uses the lease. A group starts to use a lease only through a multi-group
+		// request, and none is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -238,8 +238,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch ended during this evaluation. The next epoch could not begin while the evaluation was running, so
-		// try to begin it now.
+		// The batch's epoch has ended. Epochs share one evaluator, so a new epoch may be waiting for this evaluation to
+		// finish. Begin it if it is otherwise ready.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -333,14 +333,13 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets the core group evaluate other requests again, before the [round] rd has finished. The next
-// round must still wait until all groups have applied the changes of rd.
+// releaseCoreLocked lets the core group resume its single-group requests, while the other groups still apply the batch
+// rd. Multi-group requests keep waiting until the whole batch is applied.
 //
-// REQUIRES: the core group has applied its part of those changes.
+// REQUIRES: the core group has applied its part of the batch.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Core has applied its part of the round's changes. Tell the [revline.Line] to wait only for the other groups
-	// before it closes the round's revisions.
+	// Reads that touch only core need not wait for this batch any longer.
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }

@@ -59,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once the sequencer has proposed all missing parts of the last multi-group change.
-	// Until then, pendingCompletions may be 0 although some parts are missing.
+	// completionsProposed is set once this sequencer has proposed the parts of a multi-group change that its
+	// predecessor left unfinished, if any. Until then, pendingCompletions is not meaningful.
 	completionsProposed bool
 	queue               []*call
 	round               *round
@@ -253,8 +253,8 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		return
 	}
 	s.counts.points.Add(1)
-	// Read the revision before asking raft to confirm that this member is still the sequencer. The revision must cover
-	// every write that was acknowledged before this call.
+	// The current revision covers every write that was acknowledged before this call, unless another sequencer has
+	// taken over. Confirming the leadership afterwards rules that out.
 	revision := s.cfg.Line.Present()
 	s.groups[0].ConfirmLeadership(func(err error) {
 		if err != nil {

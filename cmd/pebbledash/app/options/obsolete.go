@@ -136,8 +136,8 @@ func (f *obsoleteFlag) effect() string {
 }
 
 // Complete copies the value of each obsolete flag to the flag that replaces it. If both flags were given, the obsolete
-// flag wins. Unlike etcd 3.6, Pebbledash accepts that combination, because an earlier Pebbledash release (commit
-// c6eac26) accepted it.
+// flag wins. etcd 3.6 refuses that combination. Pebbledash allows it, so that configurations written for an earlier
+// Pebbledash release (commit c6eac26) still start.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -173,8 +173,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name of a flag that restricts incoming certificates, without o.prefix. For clients, it prepends
-// "client-" to name, as in "client-crl-file". For peers, it returns name unchanged, because o.prefix is "peer-".
+// flag helps to name flags that come in pairs like --client-crl-file and --peer-crl-file. The caller prepends o.prefix,
+// which is "peer-" for peers but empty for clients. So flag adds the missing "client-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
