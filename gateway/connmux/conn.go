@@ -11,8 +11,10 @@ import (
 
 // conn is an accepted connection. gRPC keeps using it after the handshake.
 type conn struct {
-	// Wrapper holds the raw connection, or a TLS connection on top of it. Without TLS, gateway/transport calls
-	// [conn.Read] only for the HTTP/2 preface. After that it reads and writes the socket directly, through SyscallConn.
+	// Wrapper holds the raw connection, or a TLS connection on top of it.
+	//
+	// NB: [conn.Read] does not see all traffic. Without TLS, gateway/transport bypasses it after the HTTP/2 preface,
+	// and uses the socket directly (SyscallConn).
 	entrance.Wrapper
 	raw  net.Conn
 	slot *entrance.Slot

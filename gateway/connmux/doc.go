@@ -1,15 +1,15 @@
 // Package connmux lets gRPC and HTTP share the client ports, with or without TLS. It also limits the number of
 // connections (pkg/entrance).
 //
+// The gRPC server is either gateway/transport or grpc-go. The HTTP server is net/http.
+//
 // The gRPC server accepts every connection and asks its transport credentials for a handshake. The [Mux] acts as those
 // credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2, the Mux passes it
-// to the HTTP server. Otherwise gRPC keeps the connection, and uses its own HTTP/2 transport on it, even over TLS.
+// to the HTTP server. Otherwise the gRPC server keeps it, with or without TLS.
 //
 // Some clients offer both HTTP/2 and HTTP/1.1, such as curl, proxies, and gRPC clients built on net/http. They get
-// HTTP/2, and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds.
-//
-// grpc-go cannot serve plain HTTP requests. So if grpc-go is used instead of gateway/transport, the connections of
-// these clients go to net/http. net/http then forwards the gRPC calls to grpc-go, as in etcd.
+// HTTP/2, and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds, but
+// grpc-go cannot. So with grpc-go, these connections go to the HTTP server, which forwards the gRPC calls, as in etcd.
 //
 // # Invariants
 //

@@ -20,8 +20,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// If the client offers both protocols, choose HTTP/2 on a connection that a Mux accepted, and HTTP/1.1 on any
-		// other connection.
+		// If the client offers both protocols, choose HTTP/2 only if a Mux runs the handshake. A listener without a
+		// Mux, such as a metrics port, serves no gRPC and chooses HTTP/1.1.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -28,9 +28,8 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is used in the advice that comes with errTooLarge. The user should compact the source at least
-	// this many revisions past the oversized revision. If the oversized revision deletes many keys, the migration can
-	// then spread the deletions over the compacted revisions (see [gap]).
+	// spreadRevisions is how far past an oversized revision the user is advised to compact the source. The migration is
+	// free to use compacted revision numbers (see [gap]). So it can split one huge deletion over this many revisions.
 	spreadRevisions = 100
 )
 
@@ -167,8 +166,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once its lease grants and revocations fill one message. Only the first message of a batch
-// can carry grants and revocations, so they must fit into that message.
+// flushLeases keeps a batch from collecting too many lease grants and revocations. A batch is sent as several messages,
+// and only the first can carry them. So flushLeases sends the batch once they fill one message.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -186,8 +185,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a [gap] lack some of the source's changes, so clients must not read them. Compact the
-	// destination up to the end of the gap, but not beyond the last added revision.
+	// The revisions in a [gap] lack some of the source's changes, so compact them before clients can read them. A gap
+	// can take several batches to fill. Each batch can compact only up to its own last revision.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
@@ -228,8 +227,7 @@ func (b *batch) receive(sendErr error) error {
 		// The destination has refused a batch as too large. The wording of this error differs between releases, but
 		// always contains "batch".
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// Blame the last revision of the refused batch. An oversized revision fills its batch, so no other revision
-			// can follow it there.
+			// A batch takes no more revisions once it is full, so the oversized revision is its last one.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

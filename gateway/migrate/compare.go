@@ -41,9 +41,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// The mismatch may be harmless. Restoring etcd with --bump-revision leaves a bbolt row that has no key. Clients
-		// cannot see this row, so it is not migrated, but etcd includes it in every hash. To exclude the row, download
-		// a snapshot of the source and hash it as the destination would.
+		// The mismatch may be harmless. Restoring etcd with --bump-revision stores a dummy KeyValue with an empty key.
+		// etcd hashes it, but clients cannot see it, so it is not migrated. Hash a snapshot of the source without it.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}
@@ -81,9 +80,9 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: do not call HashKV at exactly the compacted revision. It would hash the data from before the compaction,
-	// which the migration's destination might never have held. If revision <= compacted, hash the cluster's current
-	// data instead.
+	// NB: at exactly the compacted revision, HashKV hashes the data from before the compaction. The destination might
+	// never have held that data. So ask for the current hash instead. The check below makes sure that the cluster is
+	// still at the wanted revision.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -109,9 +108,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination's TTL before the source's. A lease ends at the source first, and at the destination
-		// later. If the source were read first, the lease could end in both clusters between the two reads, and would
-		// wrongly appear to be missing from the destination.
+		// Read the destination first. A lease ends there only after it has ended at the source. So if the source still
+		// has the lease afterwards, the destination should have had it too.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

@@ -11,12 +11,12 @@
 //     source for them. It also fetches a lease when a key first refers to that lease.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// The snapshot is the only file of a migration that survives a restart. It is kept until it has been replayed.
+// A restart loses the spool, but keeps a snapshot that has not been replayed yet. The destination's revision shows how
+// far the migration has come, so the migration fetches the later changes again. If the source has compacted them, it
+// takes them from a newer snapshot (gap.go).
 //
-// The destination's revision shows how far the migration has come. After a restart, the migration continues from that
-// revision, and the destination skips changes that it already has (evaluate.Mirror). If the source has compacted that
-// revision, the migration takes the missing changes from a newer snapshot (gap.go). Two migrations between the same two
-// clusters may run at once.
+// The destination skips changes that it already has (evaluate.Mirror). So it is safe to run two migrations between the
+// same clusters at once, such as [Finish] beside [Run].
 //
 // All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at a time. The
 // callbacks Config.Report and Config.Retrying are called on the goroutine of Run or Finish.

@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("the source is still receiving writes: stop it
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed, at the revision FinishResult.Compared. That revision can be lower
-	// than FinishResult.Revision, because leases can expire after the comparison.
+	// Hash is the hash on which both clusters agreed at the revision Compared. The final revision can be higher,
+	// because a lease that expires after the comparison deletes keys.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -57,8 +57,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// Treat ErrFinished as success if one of our own attempts has asked the destination to finish. That request may
-	// have succeeded even though its response was lost.
+	// Fail, unless the error only means that a response was lost. In that case an attempt has finished the migration
+	// without learning so, and the retry got ErrFinished.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}
@@ -178,8 +178,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// The Finish RPC fails if another run of the migration has advanced the destination's revision. In that case, retry
-	// at the new revision. Before each attempt, check that no client has written to the source.
+	// The Finish RPC succeeds only if it names the destination's current revision. A concurrent [Run] may still advance
+	// that revision, for example by mirroring a lease expiry. In that case, retry with the new revision.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

@@ -27,18 +27,16 @@ const (
 //
 //  1. It finds the keys that are in the destination but not in the snapshot.
 //  2. It generates a deletion for each of these keys, and adds the deletions to the gap's first revisions.
-//  3. Just before the gap ends, it repeats step 1 and deletes any keys that remain. This is needed because the
-//     destination skips revisions that it already has. It may have skipped the deletions of step 2, if a delayed
-//     batch or a second migration wrote the same revisions first.
+//  3. Just before the gap ends, it repeats steps 1 and 2, in case some deletions were lost (see gap.replan).
 //  4. It compacts the destination at the source's compacted revision. That drops the generated deletions, and leaves
 //     both clusters with the same key versions.
 //
-// Invariant: the migration adds all deletions before it adds any revision greater than gap.end. So if it is interrupted
-// before it has deleted all the keys, it still sees a gap when it resumes, and finds the remaining keys again.
+// Invariant: all deletions are added before any revision above gap.end. So an interrupted migration still sees the gap
+// when it resumes, and deletes the remaining keys.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the source's snapshot to the mod revision that the key had at the end of the gap
-	// (gap.end). It is nil once gap.replan has run.
+	// snapshotKeys holds the keys that the source had at the end of the gap, with their mod revisions. The
+	// destination's other keys must be deleted. It is nil once the deletions have been planned for the last time.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
@@ -91,8 +89,8 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	return g, nil
 }
 
-// plan finds the keys that the destination has but the snapshot lacks, and schedules their deletion. It spreads
-// the deletions over the remaining revisions of the [gap].
+// plan schedules the deletion of the keys that the destination has but the snapshot lacks. The true revisions of these
+// deletions are unknown. So plan assigns them to revisions of the [gap] from g.nextRev on, a share to each.
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {
@@ -101,13 +99,13 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to finish the deletions before revision g.end. The migration later compacts at g.end, and that compaction
-	// drops only the tombstones below g.end.
+	// The source does not have these made-up tombstones, so they must not stay in the destination. The final compaction
+	// drops only those below g.end. Delete enough keys in each revision to be done by then, if possible.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the planned deletions to g.batch, and stops before the given revision. The deletions remove keys that
-// the source no longer has (see [gap]). Call advance before adding the changes of each revision.
+// advance adds to the batch the deletions that are planned for revisions below the given one (see [gap]). Call it
+// before adding the changes of each revision.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -117,8 +115,11 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan lists the destination's keys again, and makes a new plan for the deletions. The plan starts at the given
-// revision. Before listing the keys, it brings the destination up to the preceding revision.
+// replan recovers lost deletions. A delayed batch or a second migration may have written the same revisions first. The
+// destination then skips this migration's version of those revisions, including its deletions.
+//
+// replan brings the destination up to revision-1, lists its keys, and plans to delete the surplus ones from revision
+// on.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
@@ -140,8 +141,8 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds deletions of the keys in g.toDelete to g.batch. It gives them consecutive revisions from
-// g.nextRev, and stops before the given revision.
+// deleteBefore adds planned deletions to the batch. Their true revisions are unknown, so it puts a share of them into
+// each successive revision of the [gap]. It stops before the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

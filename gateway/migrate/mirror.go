@@ -106,8 +106,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Also retry if the destination demands a login. Finishing a migration may enable authentication there, and the
-		// failed attempt had no token. The next attempt will log in.
+		// Also retry if the destination demands a login. An attempt has no token if authentication was off when it
+		// connected, and finishing a migration can turn authentication on. The next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -149,11 +149,10 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf returns the index of the destination URL for attempt n, given the number of source URLs. The caller
-// must reduce the index modulo the number of destination URLs.
+// destinationOf chooses the destination URL for attempt n, so that the attempts try every pair of URLs. The attempts
+// cycle through the source URLs, and each cycle starts one destination further on.
 //
-// Successive attempts try every pair of source and destination URLs. With two of each, the pairs are (0,0), (1,1),
-// (0,1) and (1,0).
+// The result is an index, which the caller must reduce modulo the number of destination URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -264,8 +263,8 @@ func (m *mirror) begin(ctx context.Context) error {
 		err = m.copyNewSnapshot(ctx)
 	}
 	if errors.Is(err, errTooLarge) {
-		// Remove the snapshot. It contains the oversized revision, so a run that reused it would fail again, even after
-		// the source has compacted that revision.
+		// The error advises the user to compact the oversized revision away at the source. The saved snapshot would
+		// still contain it and make the next run fail too, so remove the snapshot.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {
@@ -324,12 +323,13 @@ var errAborted = errors.New("the migration was aborted; the destination now acce
 // ErrFinished means that the migration is already finished.
 var ErrFinished = errors.New("the migration already finished")
 
-// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any writes
-// that the source has received since then, because "migrate finish" may have been killed before it could report them.
+// checkNotFinished returns ErrFinished if the migration from this source is finished. The error also reports any later
+// writes to the source, which the destination lacks.
 func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusResponse) error {
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
+	// "migrate finish" normally reports late writes, but it may have been killed before it could.
 	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -440,11 +440,11 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld raises m.head, the source's last known revision, to the revision in the header of the newest watch
-// response. It does so only if queuedAt is more than pollInterval ago.
+// refreshHeadIfOld keeps a lagging destination from being reported as "in step". Lag is measured against m.head, the
+// source's last known revision, but the source is not polled while changes are being sent.
 //
-// The source is not polled while changes are being sent, so m.head becomes stale. Without the refresh, a destination
-// that falls behind would be reported as "in step".
+// queuedAt is when the current changes began to wait for the destination. If they have waited longer than pollInterval,
+// m.head is updated from the newest watch response.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -490,8 +490,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// Skip a lease that both clusters have, unless refreshTTLs is set. A refresh matters if the source has reused
-		// the lease ID with a different TTL.
+		// A lease that both clusters have can still differ: the source may have revoked it and reused its ID with
+		// another TTL. refreshTTLs covers that case by granting every lease again.
 		if there[id] && !refreshTTLs {
 			continue
 		}

@@ -141,8 +141,8 @@ func (m *mirror) lockWorkDir() (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Fail only if another process holds the lock (EWOULDBLOCK). Ignore other errors, because some network file systems
-	// cannot lock a directory. Two processes may then write the snapshot at once, but its hash reveals the damage.
+	// Some network file systems cannot lock a directory, so fail only if another process holds the lock. Without a
+	// lock, two processes might garble the snapshot. snapshot.Open detects that, because it verifies the file's hash.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")

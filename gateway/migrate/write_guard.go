@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// Leases keep expiring at the source for an hour after the last kube-apiserver has stopped. So the write guard does not
-// count an expiry as a client write. The migration can safely miss an expiry, because the same lease will also expire
-// at the destination.
+// The write guard checks that clients have stopped writing to the source. It ignores lease expiries, which go on for an
+// hour (the TTL of Kubernetes events) after the last kube-apiserver has stopped. Missing an expiry is safe, because the
+// lease will also expire at the destination.
 
 // A writeGuard detects clients' writes to the source cluster while [Finish] runs. All retries within Finish share one
 // guard.

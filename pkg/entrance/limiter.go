@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a pending connection is safe from eviction. It protects only connections that have sent
-// data. A connection is pending until its protocol is known.
+// gracePeriod is how long a new connection has to finish its handshake before it can be evicted to make room. A
+// connection that has sent no data gets no grace period.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.

@@ -26,8 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is set once Read has returned data. Reads through SyscallConn do not set it. That is harmless: they begin
-	// only after the connection's protocol is known, and by then gotData no longer matters.
+	// gotData is set once Read has returned data. Among connections that are still in their handshake, the [Limiter]
+	// evicts silent ones first. Reads through SyscallConn begin only after the handshake, so they need not set gotData.
 	gotData atomic.Bool
 }
 

@@ -72,7 +72,8 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take marks a page and its overflow pages as seen, and returns their content. Unused bytes at the end may be omitted.
+// take marks a page and its overflow pages as seen, and returns their content. It reads the overflow pages only as far
+// as they hold keys and values, so the result can be shorter than the pages.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)

@@ -26,9 +26,9 @@
 // up. A page is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
 //
 // If rows are expensive to produce in order, the caller may give Plan only their number and size ([Writer.Reserve]).
-// Plan then reserves pages for the worst case. The pages that stay unused are placed after all buckets, as overflow
-// pages of the last bucket's root page. bbolt frees these overflow pages when it rewrites that root page, so the free
-// list can stay empty.
+// Plan then reserves pages for the worst case, and some stay unused. Every page must belong to a tree or to the free
+// list, but the free list is already written by then. So the unused pages become padding (overflow pages) of the last
+// bucket's root page. bbolt frees them when it rewrites that page.
 //
 //	... | reserved bucket | later buckets, ending with the last one's root | unused pages | bucket names
 //

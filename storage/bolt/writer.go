@@ -134,9 +134,9 @@ func (w *Writer) Set(key, value []byte) error {
 // maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
 const maxReserveKey = 512
 
-// Reserve reserves enough pages for all rows of the current bucket. During [Plan], the caller may call Reserve instead
-// of adding each row. The arguments are the number of rows, the total size of their keys and values, and the maximum
-// key length.
+// Reserve sets aside enough pages for all rows of the current bucket, so that the dry run ([Plan]) need not produce the
+// rows. It fails outside Plan. The arguments are the number of rows, the total size of their keys and values, and the
+// maximum key length.
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -145,10 +145,10 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// Reserve enough leaf pages for the worst case: each page has a header, and also leaves 1/maxWaste of its space
-	// unused. The last leaf may be almost empty.
+	// used is the least that a leaf page holds: a page, minus the fraction that may stay empty, minus a header.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
+	// Add one page to round up, and one because the last leaf may be almost empty.
 	leaves := total/used + 2
 	w.next += leaves
 	// Reserve the branch pages, level by level. Assume that a page holds one element less than its capacity, because
@@ -254,8 +254,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full, so e starts a new page. Every branch page needs at least minBranch elements, so move the
-		// full page's last element to the new page too. The full page still has at least minBranch elements afterwards.
+		// The page is full, so e starts a new one. A branch page needs two elements (minBranch), and e might be the
+		// last to arrive. So the new page borrows one element from the old one, which has one to spare.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -269,8 +269,10 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the tree's remaining pages, resets the tree, and returns its root page. The root is written last, and
-// is padded with overflow pages up to endPage.
+// finish writes the tree's remaining pages, resets the tree, and returns its root page.
+//
+// endPage serves to use up pages that were reserved but not needed: the root is written last, and is padded to end just
+// before endPage. Pass 0 for no padding.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {

@@ -13,12 +13,12 @@
 //
 //  1. A lease lives for at least its TTL after its grant or its last acknowledged renewal, across
 //     any changes of leader. A new primary gives every lease the time left at its last checkpoint,
-//     or else its full TTL, plus an extension.
-//  2. A lease that [Lessor.Expired] has returned is not renewed until the next Promote or the end of a Pause,
-//     because its revocation may already be in the log. A renewal of such a lease waits for the outcome of
-//     the revocation.
-//  3. A checkpoint cannot undo a later renewal. [Lessor.Renew] waits for any checkpoint of the lease that
-//     is in flight. If the lease might have a stored checkpoint, Renew tells its caller to clear that checkpoint.
+//     or else its full TTL. It adds a grace period, which is the argument of Promote.
+//  2. Once [Lessor.Expired] has returned a lease, its revocation may be in the log, so renewals wait for the
+//     outcome. The lease becomes renewable again only when all countdowns restart: at Promote, or when expiry
+//     resumes after [Lessor.Pause].
+//  3. A checkpoint cannot undo a later renewal. If "10 s left" stayed stored after a renewal, the next primary
+//     would cut the lease short. So [Lessor.Renew] waits for a checkpoint in flight, and has its caller clear it.
 //  4. Leases expire only on the primary.
 //
 // # Time

@@ -31,8 +31,9 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond limits the rate of lease expiries after a leader change. The value is etcd's. etcd
-	// can revoke 1000 leases per second, so 750 leaves room for leases that expire normally.
+	// defaultMaxExpiriesPerSecond spreads out expiries after a leader change, which restarts all countdowns at once. As
+	// in etcd, it is three quarters of the 1000 leases that etcd can revoke per second. The rest is left for leases
+	// that are granted or renewed later.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -109,8 +110,8 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due holds the times of the lease's expiry and of its next checkpoint, indexed by queue. The expiry time,
-	// due[byExpiry], is valid even while the lease is in no queue.
+	// due[byExpiry] is when the lease expires, and due[byCheckpoint] is when its next checkpoint is due. Each is the
+	// sort key of one priority queue. The expiry time stays valid while the lease is not queued.
 	due [numQueues]time.Duration
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
@@ -236,8 +237,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Extend the leases only at the end of a pause. At its start, an expired lease may still have a revocation in
-	// flight. If that lease were extended, a client could renew it successfully and then lose it to the revocation.
+	// Restart the countdowns when expiry resumes, not when it is suspended. At suspension, a revocation may still be in
+	// flight. A restart would let a client renew that lease successfully, and then lose it anyway.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}
@@ -398,8 +399,8 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.kickLocked()
 }
 
-// waitingLocked returns a channel that is closed when the lease's pending revocation or checkpoint has ended. Renew
-// waits on this channel.
+// waitingLocked returns a channel on which Renew waits while a revocation or checkpoint of the lease is in flight.
+// Either could undo the renewal. The channel is closed when Renew should try again.
 func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {

@@ -11,15 +11,13 @@ type Remaining struct{ ID, Seconds int64 }
 // Renew gives a lease its full TTL again, and returns that TTL. The caller must do two things before it acknowledges
 // the renewal:
 //
-//  1. If Renew returns reset == true, apply a checkpoint of 0 for the lease. This clears the stored remaining time.
-//     Otherwise the next primary would use that time instead of the full TTL.
-//  2. Confirm that this member still leads the core group. This proves that no other member ran Promote before the
-//     renewal. The confirmation can be the checkpoint of step 1, or a round of heartbeats that begins after Renew
-//     returns.
+//  1. If reset is true, clear the lease's stored remaining time, by applying a checkpoint of 0. Otherwise the next
+//     primary would use that time instead of the full TTL.
+//  2. Confirm that this member still leads the core group, so that no other member had taken over the leases. The
+//     checkpoint of step 1 proves this. So does a round of heartbeats that begins after Renew returns.
 //
-// A lease that is past its expiry time still has its keys, and can be renewed until [Lessor.Expired] returns it. After
-// that, Renew waits until the revocation is applied, and returns ErrNotFound. If this member is demoted during the
-// wait, Renew returns ErrNotPrimary, because the lease may survive on the next primary.
+// An overdue lease can be renewed until [Lessor.Expired] returns it. After that, Renew waits for the revocation, and
+// returns ErrNotFound. If this member is demoted first, the lease may survive, so Renew returns ErrNotPrimary.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -50,9 +48,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// A checkpoint with the remaining TTL from before this renewal is in flight. Wait until it is done. Otherwise
-		// it could be applied after Renew's caller has cleared the stored remaining TTL, and would restore the outdated
-		// value.
+		// A renewal must clear the lease's stored remaining time. A checkpoint in flight could write the old time back
+		// afterwards, so wait for it.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -159,11 +156,10 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// The lease's time is up, so it needs no checkpoint. If the lease is renewed late, le.renew schedules the
-			// next checkpoint.
+			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint, because it would not shorten the TTL that a new leader gives the lease. This
-			// happens just after a renewal, for example.
+			// A checkpoint serves to lower the time that a new leader would give the lease. That time is already no
+			// more than what is left, for example just after a renewal. So postpone the checkpoint.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -2,8 +2,8 @@ package lease
 
 import "time"
 
-// These constants identify the priority queues of leases. They are the values of queue.by, and the indexes into
-// lease.due and lease.pos.
+// The primary keeps two priority queues of leases: one ordered by expiry time, and one by the time of the next
+// checkpoint. These constants select a queue, and index the arrays that have one element for each queue.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint
