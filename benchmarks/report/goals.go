@@ -17,16 +17,15 @@ type Goal struct {
 	Modes []string
 	// Sheet, Row, Peer and Metric locate the measurement in the results. They name its table, row, server and column.
 	Sheet, Row, Peer, Metric string
-	// Bound is the limit to meet. By default it is an upper limit on a ratio: the measurement divided by the baseline.
+	// Bound is the highest acceptable ratio of the measurement to its baseline (see Against). AtLeast and Absolute
+	// change this meaning.
 	Bound float64
 	// AtLeast is set if the goal's Bound is a lower limit instead of an upper limit.
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against selects the baseline by which the measurement is divided:
-	//   - If it names a table row, the baseline is the same server's result in that row.
-	//   - If it is empty, the baseline is another server's result in the goal's own row. record.File.Last names that
-	//     server.
+	// Against names the row that holds the baseline. Use it to compare a server with itself, for example with four raft
+	// groups against one. If Against is empty, the baseline is the reference server (record.File.Last) in the same row.
 	Against string
 }
 

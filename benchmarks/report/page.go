@@ -159,8 +159,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each of the section's metrics that has data. axisTitle is the title of the result table's
-// first column. fileNames lists the result files that supplied the data.
+// charts returns a chart for each of the section's metrics that has data. axisTitle names the quantity that varies from
+// row to row, such as "keys". fileNames lists the result files that supplied the data.
 func (s section) charts(files []*record.File) (charts []*chart, axisTitle string, fileNames []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

@@ -11,9 +11,10 @@
 //     are kept from them. No part of a body is logged or sent back.
 //  3. If a request matches a change's key and time, its sender counts as an author, unless other evidence
 //     rules the request out. So if two requests fit equally well, both senders are shown.
-//  4. Author.Exact is set only if the response to the request identifies the new version or the deleted
-//     object. A patch needs more evidence, because a patch that changes nothing returns the existing
-//     version. So the object's managedFields must also show the patch's field manager and time.
+//  4. Author.Exact marks a strong match. It is set only if the response to the request identifies the new version or
+//     the deleted object.
+//  5. A patch that changes nothing returns another request's version. So a patch is Exact only if the object's
+//     managedFields also show the patch's field manager and time.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

@@ -192,9 +192,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honors the dryRun query parameter only if the delete request has no body. This event shows no
-	// request body, but the audit policy may have omitted it. If the event has a response body, the policy does record
-	// bodies, so the request really had none.
+	// For a delete, ?dryRun counts only if the request has no body. The event shows none, but the audit policy may omit
+	// bodies. A recorded response proves that the policy keeps them, so only then is this surely a dry run.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -186,9 +186,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields attributes the change to another field manager. This rules out the request, unless the change
-		// only removes fields. kube-apiserver adds no managedFields entry for a removal, and the client can forge the
-		// existing entries.
+		// managedFields names another field manager, so normally r did not make the change. But if the change only
+		// removes fields, kube-apiserver adds no entry for it. The name then comes from an entry that the client could
+		// have forged, so r remains a candidate.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -201,11 +201,11 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object's managedFields show that r's field manager made the change. It
-// ignores managedFields entries from before r started. Times are compared in whole seconds.
+// managedFieldsConfirm reports whether the object itself shows that the audited request r wrote it. The evidence is an
+// entry in managedFields that has r's field manager and is no older than r, in whole seconds.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// managedFields cannot confirm a write to the scale subresource. Such a write leaves no timestamp there, and
-	// scaling to 0 leaves no entry at all. Check instead that scaling could have made the change.
+	// Scaling leaves no evidence in managedFields: its entry has no timestamp, and scaling to 0 leaves no entry at all.
+	// So accept any change that scaling could have made.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -243,8 +243,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchDeletionMark matches a delete request against a change that did not remove the object. Such a change typically
-// marks the object for deletion.
+// matchDeletionMark judges whether the delete request r made a change after which the object still exists. Typically
+// the request has only set deletionTimestamp, because the object has finalizers or a grace period.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
@@ -259,9 +259,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// The response names a later revision than this change, but the request may still have made the change. A
-		// delete request with a grace period of 0 writes twice: it marks the pod for deletion, and then removes the
-		// pod.
+		// A delete with a grace period of 0 writes twice: it marks the pod for deletion, and then removes it. The audit
+		// event has only the revision of the second write. This change may be the first write.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -272,11 +271,13 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. Such a request is
-// recorded with a UID but no revision.
+// isListedBy reports whether r is a deletecollection request that lists this object in its response, and this change
+// begins the object's deletion.
 //
-// The result is false if the object's previous version is unknown or was already marked for deletion.
+// REQUIRES: selects has matched r's UID with the object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
+	// A listed object is recorded with its UID, but no revision. So r fits every version of the object, and only the
+	// previous version can show that the deletion begins here.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
@@ -284,17 +285,17 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// After this request, the object was marked for deletion and had no finalizers. If it had finalizers before,
-		// the request removed the last one, and thereby deleted the object. Otherwise the request may be an ordinary
-		// update, and another request may have deleted the object.
+		// Did r delete the object? It left the object marked for deletion and without finalizers. If there were
+		// finalizers before, r removed the last one, which deletes the object. If not, r may be an ordinary update.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revisions are equal. It is also certain if both of these are true:
-		//   - The audit event included the request and response bodies. They rule out a dry run.
-		//   - The object's previous version is known. Its UID rules out another object of the same name.
+		// A response with the deletion's revision is proof. Without it, two doubts remain:
+		//   - r may have been a dry run. An audit event with bodies would have shown that.
+		//   - r may have deleted another object of the same name. A tombstone has no UID to compare, so only the
+		//     previous version can rule that out.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -112,11 +112,10 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check identifies the caller and checks its permission with the given [Rule]. It uses this member's users and roles,
-// which may be stale.
+// Check identifies the caller and checks its permission with the given [Rule]. It checks once, against this member's
+// users and roles, which may be stale. ([Authority.Write] also has the store confirm that they are current.)
 //
-// Unlike [Authority.Write], it does not retry if the users have changed. Use it for requests that return only local
-// data, and for requests that etcd also checks only once.
+// Use Check for requests that return only local data, and where etcd settles for a local check too.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -143,14 +142,16 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read is like [Authority.Write], but for reads. evaluate.ErrRecordsChanged makes Read retry, so fn must not return
-// that error after it has sent anything to the client.
+// Read calls fn if the rule permits the read. As in [Authority.Write], fn returns evaluate.ErrRecordsChanged if the
+// users have changed since the check. Read then checks again, and calls fn again.
+//
+// NB: fn must not return that error after it has sent anything to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token has a newer auth revision than this member, for example because another cluster issued the
-			// token. As in etcd, such a token permits writes but not reads.
+			// The token's auth revision is ahead of this member's, for example because another cluster issued it. Copy
+			// a quirk of etcd: it accepts such a token for writes, but refuses reads with this misnamed error.
 			err = auth.ErrAuthOldRevision
 		}
 		return err

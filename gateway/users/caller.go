@@ -108,8 +108,7 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether the caller was identified before this member applied its first user or role. It returns
-// false if the member still has none.
+// PredatesUsers reports whether this member had no users or roles when the caller was identified, but has some now.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && a.Current().Version() > 0
 }

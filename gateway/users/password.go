@@ -84,9 +84,9 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Slow down guessing: pause for as long as the bcrypt comparison took. The call keeps its seat in gateway/admission
-	// during the pause, so no other guess can use that seat. A seat thus spends at most half of its time on the
-	// comparisons for wrong guesses.
+	// The password is wrong. Pause for as long as bcrypt took, which halves the CPU time that guessing can use. Other
+	// guesses cannot fill the pause, because this call still counts against the limit on concurrent requests
+	// (gateway/admission).
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
 		// the call.

@@ -41,9 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Wait twice as long as the dialing member before closing a silent connection. If the dialing member was only
-		// paused, it can then still receive the answers to its calls. The longer wait does not delay recovery, because
-		// a new connection from that member replaces the dead one at once.
+		// Both ends close a silent connection, but this end, the accepting one, waits twice as long. So a caller that
+		// was only paused can still receive its answers. Recovery is no slower, because a new connection replaces the
+		// dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -196,8 +196,8 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves a peer. Normally the peer dialed the connection. A peer that
-// cannot dial this member asks to be called back instead (see callback.go).
+// inbound is a connection on which this member serves a peer. Usually the peer dialed it. If the peer cannot reach this
+// member, this member dials the connection at the peer's request (see callback.go).
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
@@ -239,8 +239,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// Make the send queue large enough for all answers, with a margin of a factor of two. The other member has
-			// at most 1<<slotBits unanswered calls, even if this member refuses some of them.
+			// The other member has at most 1<<slotBits calls waiting for an answer, and a refusal is an answer too.
+			// Make room in the send queue for twice that many.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),

@@ -107,8 +107,8 @@ func (c *Incoming) Method() byte { return c.method }
 // Payload returns the call's payload, which the handler owns.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve runs Handler.Call for c on a worker goroutine. Use it for a call that Config.HandleBatch received but does not
-// answer itself.
+// Serve passes c on to the ordinary handler, Handler.Call, which runs on a worker goroutine. Config.HandleBatch uses
+// Serve for the calls that it does not answer itself.
 //
 // REQUIRES: the call has not been answered yet.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }

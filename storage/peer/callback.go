@@ -72,8 +72,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// acceptCallback serves a stream that another member has dialed at this member's request. It hands the stream to
-// askForCallback. It then blocks until callback.close is called, because returning would end the stream.
+// acceptCallback handles the stream that arrives after this member has asked a peer to dial it. It passes the stream to
+// the goroutine that waits in askForCallback.
 func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -91,14 +91,15 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	released := make(chan struct{})
 	select {
 	case p.callbacks <- &callback{st, raw, sync.OnceFunc(func() { close(released) })}:
+		// Returning would end the stream, so wait for callback.close.
 		<-released
 	case <-limit.Done(): // Nothing is waiting for the callback any more.
 	}
 	return nil
 }
 
-// callBack dials the peer, which has asked for a callback. If too many callbacks are running, it does nothing.
-// It does not block.
+// callBack dials the peer in the background. The peer has asked for this because it cannot dial this member. If too
+// many such connections are open, callBack does nothing.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:
@@ -126,8 +127,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials a member that cannot dial this one. That member then sends the name of a gRPC method, and
-// serveCallback serves the method on the new connection.
+// serveCallback dials the peer at its request, and then acts as the server on the new connection. The peer's first
+// message names the gRPC method to serve.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

@@ -24,8 +24,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish completes c. If c is synchronous, finish wakes its caller. If c is asynchronous, finish appends it to the
-// given slice. In both cases it returns the slice.
+// finish wakes the caller of a synchronous call. An asynchronous call has no waiting caller, so finish appends it to
+// finished instead. Pass the returned slice to Transport.answered.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)
@@ -110,10 +110,10 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls. It wakes the synchronous callers, and returns the asynchronous calls for
-// Transport.answered to report.
+// close fails all pending calls, and wakes the synchronous callers. It returns the asynchronous calls, which must be
+// passed on to Config.Answered.
 //
-// REQUIRES: the send queue ([outbox]) is closed. An open queue could still mark a call as sent.
+// REQUIRES: the send queue ([outbox]) is closed. Otherwise a call could fail with ErrNotSent and still be sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

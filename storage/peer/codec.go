@@ -9,8 +9,8 @@ import (
 
 // message is an opaque gRPC message.
 type message struct {
-	// The message holds one reference to each buffer. Sending the message releases these references. A received message
-	// must be freed explicitly.
+	// buffers holds the message's bytes, with one reference to each buffer. gRPC releases the references of a message
+	// that it sends. For a received message, call take or free.
 	buffers mem.BufferSlice
 }
 

@@ -21,8 +21,8 @@ const (
 	maxFrameBytes = 1 << 20
 	// maxMessageBytes limits the size of a gRPC message.
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
-	// maxRecordHead is the maximum size of a record's header. The terms of the sum are the kind, the ID, one byte each
-	// for the method and the error code, and the payload's length.
+	// maxRecordHead is the maximum size of a record's header: kind (1 byte), ID (varint), method and error code (2
+	// bytes), and payload length (varint).
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
 	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
 	// reference.
@@ -51,7 +51,7 @@ type record struct {
 	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
-	// call is the pending RPC to which this record belongs. It is set while a record of kind recordCall is queued.
+	// call is the RPC that this record starts. It is set only for a recordCall, until the record leaves the send queue.
 	call *pendingCall
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is the send queue of one stream. It holds records in order. Notices (see [Transport.Notify]) are kept outside
-// the queue, because a newer notice can replace an unsent one.
+// outbox holds everything that waits to be sent on one stream. Raft messages, calls and replies wait in a FIFO queue.
+// Notices (see [Transport.Notify]) wait beside the queue, because a new notice can replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -34,14 +34,12 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the latest [Transport.Notify] payload that is waiting behind nextNotice. It is used only while
-	// nextNotice must not be replaced (see noticePinned).
+	// newerNotice holds the latest notice that could not replace nextNotice, because nextNotice was pinned.
 	newerNotice notice
-	// noticePinned keeps a newer [Transport.Notify] payload from replacing nextNotice. It is set when a gRPC message
-	// leaves without nextNotice, because earlier records are still queued.
+	// noticePinned protects nextNotice from being replaced.
 	//
-	// A replacement must wait for all records that are queued before it. So without pinning, a busy connection might
-	// keep replacing the payload and never send one.
+	// A new notice normally replaces the unsent one, and starts again at the back of the queue. On a busy connection,
+	// no notice might ever reach the front. So a notice is pinned once a gRPC message has left without it.
 	noticePinned bool
 	// urgent is set if something must be sent without delay.
 	// armed is set while outbox.timer is running for records that can be delayed (see outbox.push).
@@ -158,8 +156,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify queues a payload of [Transport.Notify] behind all queued records. The payload replaces an earlier, unsent one,
-// unless that one is pinned (see outbox.noticePinned).
+// notify schedules a notice (see [Transport.Notify]) to be sent after everything that is queued now. An earlier notice
+// that is still unsent is usually dropped; see outbox.noticePinned for the exception.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -254,11 +252,8 @@ func (o *outbox) take(batch []record) []record {
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that is ready to be sent. A notice is ready once everything
-// queued before it has left the queue.
-//
-// If no notice is ready, takeNoticeLocked returns false. It also pins the waiting notice, so that newer ones cannot
-// postpone it forever (see outbox.noticePinned).
+// takeNoticeLocked removes and returns the newest [notice] that has reached the front of the queue. It returns false if
+// there is none.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:
@@ -270,6 +265,7 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true
 	default:
+		// Keep the waiting notice's place. Otherwise each new notice would replace it and go to the back of the queue.
 		o.noticePinned = o.nextNotice.there
 		return nil, false
 	}

@@ -136,9 +136,8 @@ func (p *peer) run() {
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down.
 		//
-		// It is set when a callback connection breaks (see callback.go). The peer had opened that connection because
-		// this member cannot dial the peer. So a refused dial does not prove that the peer is down, and the peer gets
-		// some time to dial again.
+		// Some peers can dial this member, but cannot be dialed (see callback.go). A refused dial does not prove that
+		// such a peer is down. So when its connection breaks, it gets some time to reconnect.
 		graceDeadline time.Time
 	)
 	for {

@@ -21,8 +21,8 @@ const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// snapshotPart carries a piece of an oversized chunk. The chunk's last piece is sent as a snapshotChunk. Older
-	// members do not know snapshotPart, but they cannot receive oversized chunks anyway.
+	// A chunk larger than Config.MaxChunkBytes is split into several messages: snapshotPart, ..., snapshotPart,
+	// snapshotChunk. Older members do not know snapshotPart, but they cannot receive such large chunks anyway.
 	snapshotPart = 4
 )
 
@@ -108,8 +108,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the peer had to open the current connection (a [callback]), this member probably cannot dial the peer. In that
-	// case, ask the peer to open the new connection too, and dial only if that fails.
+	// A snapshot needs a connection of its own. First try the way that worked for the main connection: either dial the
+	// peer, or ask the peer to dial this member (a [callback]). If that fails, try the other way.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -181,8 +181,8 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 // error is logged at once.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots, because one group's snapshot may fail the same way for
-// hours. A successful snapshot does not reset the throttle, because it may belong to another group.
+// snapshotErrors throttles the log lines about failed snapshots, which may repeat for hours. All groups share the
+// throttle. So a success does not reset it: another group's snapshots may still be failing.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // keyed by the sender's member ID

@@ -39,8 +39,8 @@ type Handler interface {
 	// nextChunk returns one chunk at a time, and the handler owns each chunk. At the end, nextChunk returns io.EOF if
 	// the snapshot is complete, or another error if not.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit returns an error to refuse a member's connection. That member receives the error in the same form as an
-	// error from Handler.Call. Admit must not block.
+	// Admit is called when another member connects, and returns an error to refuse the connection. The other member
+	// receives the error as a *RemoteError or ErrBusy. Admit must not block.
 	Admit(from uint64) error
 
 	// Connected, Lost and Refused must not block. All calls for one member come from a single goroutine.
@@ -63,8 +63,9 @@ type Config struct {
 	// FirstState briefly describes the data that the cluster started with, such as a restored backup. It is sent when
 	// connecting to another member, which checks it with AdmitFirstState.
 	FirstState string
-	// AdmitFirstState, if set, checks a connecting member's Config.FirstState, the description of its cluster's initial
-	// data. An error refuses that member with ErrClusterMismatch. An empty FirstState is not checked.
+	// AdmitFirstState, if set, checks that a connecting member started from the same data as this one, such as the same
+	// backup. It receives that member's FirstState, unless that is empty. If it returns an error, the connection is
+	// refused with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
 	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
@@ -275,16 +276,16 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer adds a peer that has no URLs. Until SetPeer supplies them, this member can reach the peer only by
-// asking it to call back (callback.go).
+// addUnknownPeer adds a peer that has connected to this member, but whose URLs are not known yet. Until SetPeer
+// supplies them, this member sends messages by asking the peer to open a second connection (callback.go).
 //
-// This is needed for a peer that joined the cluster while this member was away. This member learns the peer's URLs only
-// by catching up with the raft log. But if the peer is now the leader, this member must answer it to catch up.
+// This breaks a deadlock. Suppose that the peer joined and became the leader while this member was down. The peer's
+// URLs are in the raft log, and this member cannot get the log without answering the leader.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// Add nothing if this member has no peers yet. It is then still joining the cluster, and will soon learn the URLs
-	// of all peers.
+	// A member without any peers is still joining the cluster, and will soon learn all URLs. It does not need to add
+	// the unknown peer.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

@@ -36,6 +36,7 @@
 //	statefulset_test.go  a cluster as manifests/statefulset describes it
 //	kubelet_test.go      starts, probes and stops a pod
 //
+// # The checker
 // The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change
 // creates the next revision, and every response carries its revision. So the order of all answered requests is known.
 // Each written value contains the id of its request. At the end, a watch from the first revision therefore shows at
@@ -48,30 +49,31 @@
 //  4. the order of revisions agrees with real time across all members, groups and watchers: if any client
 //     has seen a revision, a request that is sent later sees that revision or a newer one.
 //
+// The final watch cannot read compacted revisions. For those, the checker uses the events that watches received before
+// the compaction. All watches must agree on these events.
+//
+// The checker in judge_test.go checks the history in one pass. Independently, porcupine searches for an order of the
+// same requests on its own model. A search that times out is a failure too.
+//
+// # The faults
 // The tests make rare states common. In some sessions (runs of a cluster under one fault), members keep so little of
 // their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
 // short logs.
 //
-// Some faults start an operation and then interrupt it. Their names have the prefix "in a". The operation is called a
-// stage: a restore, start, stop, membership change, compaction, snapshot or backup.
+// A stage is a rare operation: a restore, start, stop, membership change, compaction, snapshot or backup. The faults
+// whose names begin with "in a" start a stage and then interrupt it.
 //
 // An interruption is a "hit" if it arrives while the stage is still running. A session fails if one of its stages is
 // never hit. The test detects hits from log lines and from the time at which the stage ends. The last table of the
 // report counts the hits.
-//
-// The final watch cannot read compacted revisions. For those, the checker uses the events that watches received
-// before the compaction. All watches must agree on these events.
 //
 // A killed member must remember the configuration that it last used. Three faults test this with an outage: they change
 // the membership and then kill all members. In some outages the oldest members are killed first, while the others keep
 // running for a while. Members restart in the order in which they were killed. Until a majority is up, only
 // serializable reads may be answered. Soon after a majority is up, writes must be answered too.
 //
-// These three faults pause the load during most membership changes, to test that an idle member writes its commit index
-// to disk. Load would hide a missing write, because the commit index is also written with each new entry. Such a
-// session passes only if it has exercised the critical case: at least one member was killed while the last membership
-// change was in its log, but not yet in its state on disk.
-//
-// The checker in judge_test.go checks the history in one pass. Independently, porcupine searches for an order of the
-// same requests on its own model. A search that times out is a failure too.
+// These three faults also test that an idle member saves its commit index. A busy member saves it with each new entry
+// anyway, so they pause the load during most membership changes. Such a session passes only if it has exercised the
+// critical case: at least one member was killed while the last membership change was in its log, but not yet in its
+// state on disk.
 package faults
