@@ -49,8 +49,8 @@ type contender struct {
 	cell cell
 }
 
-// schedule returns, for each step, the servers to measure at the same time. If rounds is 0, a single step measures all
-// servers. Otherwise each round has one step for each server.
+// schedule returns the order of the measurements. The servers of one step are measured at the same time. For servers a
+// and b, 0 rounds give the single step [a b], and 2 rounds give [a] [b] [b] [a].
 func schedule[S any](servers []S, rounds int) (steps [][]S) {
 	if rounds == 0 {
 		return [][]S{servers}

@@ -81,9 +81,8 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest searches for the largest n in the interval [first, most] for which ok(n) is true. It doubles n until ok(n) is
-// false or n leaves the interval. If ok(n) was false, it then bisects for the given number of steps. It returns 0 if
-// ok(first) is false.
+// largest estimates the largest n in [first, most] for which ok(n) is true. It doubles n until ok fails, and then
+// bisects steps times. It returns the largest n that passed, or 0 if none did.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {
@@ -114,11 +113,11 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the server under test. Some runs imitate kube-apiserver's --etcd-servers-overrides: each resource in
-// ownGroups then gets its own address. For Pebbledash that address is an extra listener, and for etcd it is a separate
-// server.
+// startMix starts the store under test. It returns the servers, a function that maps a resource to its address, and a
+// function that stops the servers.
 //
-// startMix returns the servers, a function that maps a resource to its address, and a function that stops the servers.
+// A peer with overrides imitates kube-apiserver's --etcd-servers-overrides: events, leases and pods each get their own
+// address. Pebbledash serves them on extra listeners, and etcd needs an extra server for each.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

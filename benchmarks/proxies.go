@@ -115,8 +115,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy starts a new server and measures puts through proxy p. Meanwhile, the client makes the additional calls
-// that u describes, and never reads their responses.
+// measureProxy measures how much stuck readers slow down puts through proxy p, on a new server. The stuck readers are
+// the calls in u, whose responses are never read.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {

@@ -41,8 +41,8 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark returns nil if the cluster's current sequence of revisions includes the revision that m identifies. The
-// number alone does not prove this, because a restored cluster reuses numbers (see [backup.Mark]).
+// checkMark asks a member whether the cluster still continues from the revision that m identifies. It fails if, for
+// example, the cluster has been restored since m was taken. Such a cluster reuses revision numbers (see [backup.Mark]).
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

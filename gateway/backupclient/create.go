@@ -34,8 +34,10 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer. Only a [Follower] may set it. If onBegin is nil, Run assumes
-	// a one-off backup (see creator.isFatal).
+	// onBegin, if not nil, is called before the transfer.
+	//
+	// NB: only a [Follower] may set it, because Run also uses it to recognize a Follower. A Follower is stricter than a
+	// one-off backup: it refuses a member that has no quorum or has a CORRUPT alarm.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -54,8 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// Only a [Follower] sets onBegin, and a Follower needs a member with a quorum (see isFatal). A one-off backup also
-	// accepts a member without a quorum.
+	// A one-off backup accepts a member without a quorum. A [Follower], which sets onBegin, does not (see isFatal).
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -82,8 +83,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip identifies the newest stored revision in the previous backup's [backup.Line], an unbroken sequence of
-	// revisions. It is zero if there is no such revision.
+	// tip identifies the revision at which the repository ends: that of the previous backup, or of a later segment in
+	// the same [backup.Line]. It is zero if there is no previous backup with a line.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -123,12 +124,10 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// If an incremental backup is not possible, the alternative is a full backup. A one-off backup takes that
-	// alternative after any error.
+	// A one-off backup falls back to a full backup after any error, so nothing is fatal.
 	//
-	// A [Follower] (c.onBegin is set) takes it only if the cluster's revisions have diverged from the repository's.
-	// Other errors can mean that the member has no quorum, is a learner or runs an older version. A full backup from
-	// such a member would needlessly start a new [backup.Line].
+	// For a [Follower] (c.onBegin is set), every error but diverged revisions is fatal. The member may just have no
+	// quorum, be a learner or run an older version. A full backup from it would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -174,11 +173,10 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the [backup.Line] (one unbroken sequence of revisions) that a new full backup belongs
-// to.
+// chooseLine returns the name of the [backup.Line] (one unbroken sequence of revisions) for the new full backup m.
 //
-// The backup joins the previous backup's line if the member confirms that its revisions continue that line. If the
-// member can neither confirm nor deny this, chooseLine sets m.Unconfirmed.
+// If the member confirms that the cluster continues the previous backup's line, m joins that line. Otherwise m starts a
+// new one. If the member could not tell, chooseLine also sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Derive the name of a new [backup.Line] only from the cluster ID and the previous backup, so that concurrent
 	// backups choose the same name.
@@ -193,9 +191,9 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments (files of changes) under this [backup.Line] name. In that case, use
-		// the name only if the member confirms that the cluster's revisions continue from the last segment. Otherwise
-		// try the next name.
+		// The name may be in use: a failed backup can leave segments (files of changes) behind. They might date from
+		// before a restore of the cluster. So reuse the name only if the member confirms that the cluster continues
+		// from them.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

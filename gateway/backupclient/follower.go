@@ -18,11 +18,11 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the rate of unscheduled backups. A Follower takes such a backup when the cluster compacts
-	// changes that the Follower has not stored yet. Without a limit, a client that keeps compacting at the newest
-	// revision would cause a backup in every FollowConfig.Interval.
+	// minSpacing is the least time from the start of a successful backup to an unscheduled one, as a multiple of
+	// FollowConfig.Interval.
 	//
-	// An unscheduled backup starts at least minSpacing intervals after the start of the last successful backup.
+	// A Follower needs an unscheduled backup when the cluster compacts changes before they are stored. Without this
+	// limit, a client that keeps compacting at the newest revision would cause a backup in every interval.
 	minSpacing = 5
 )
 
@@ -202,10 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. Estimate that age by adding:
-		//   - the time from the last full backup to the previous backup of any kind
-		//   - one backup interval, for the time since then
-		//   - half an interval, to allow for jitter
+		// Take a full backup if the last one is older than FullEvery. Measure its age in SteadyTime, which ignores
+		// jumps of the clock. That time is known only up to the newest backup, p. So add one interval for the time
+		// since p, and half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -233,8 +232,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start following changes now, from the backup's revision. If the follower waited for the backup to finish, the
-	// cluster could compact that revision first.
+	// The backup's transfer is about to start, and may take long. Follow the changes after its revision right away,
+	// before the cluster can compact them.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A member that runs the old release c6eac26 does not report whether it has a quorum, so check that here. Such a
-	// member sends no head.Mark.
+	// A missing Mark identifies a member of the old release c6eac26. That release does not report a lost quorum, so
+	// test for the quorum here.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -74,11 +74,11 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails.
-//
-// It also returns nil if the hash covers versions that are already compacted in the backup. A restore could not
-// reproduce such a hash.
+// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails, or if a restore
+// could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
+	// After a compaction at exactly this revision, the member still hashes the versions that the compaction removed.
+	// The backup lacks them. Such a hash comes with an older compacted revision.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -136,8 +136,8 @@ func lowerASCII(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// Set the high bit of each byte that is an uppercase letter. The first addition sets that bit in bytes >= 'A'.
-		// The second addition sets it in bytes > 'Z', which are then excluded.
+		// Set the high bit of each byte that is an uppercase letter. The three terms test each byte for: at least 'A',
+		// not above 'Z', and not outside ASCII.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}

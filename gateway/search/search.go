@@ -231,8 +231,8 @@ func (f *finder) addResult(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// If a search word was found only in the value, add an excerpt of the value. The excerpt cannot leak a Secret,
-	// because the matcher rejects a Secret unless its key contains all the words.
+	// If a search word was found only in the value, add an excerpt of the value. This never happens for a Secret,
+	// because the matcher finds no words in a Secret's value.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

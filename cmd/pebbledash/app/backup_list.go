@@ -53,11 +53,10 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is true for a period that can be restored, and false for a gap between such periods.
 	Covered bool `json:"covered"`
-	// From is the start of the period or gap. This point can always be restored: a gap starts where a restorable period
-	// ends.
+	// From is the first point of a period. For a gap, it is the last restorable point before the gap.
 	From backup.Point `json:"from"`
-	// To is the end of the period or gap. This point can be restored, unless it ends a gap that no restorable period
-	// follows in the same [backup.Line].
+	// To is the last point of a period. For a gap, it is the first restorable point after the gap. If a [backup.Line]
+	// ends in a gap, that gap's To cannot be restored.
 	To backup.Point `json:"to"`
 }
 

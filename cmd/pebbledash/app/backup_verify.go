@@ -161,8 +161,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The cluster was compacted at exactly p.Revision. In this case a member, like etcd, returns the hash
-				// from before the compaction. The restored data is already compacted, so the two hashes cannot match.
+				// The cluster was compacted at exactly p.Revision. A member, like etcd, then still hashes the versions
+				// that this compaction removed. The restored data lacks them, so the hashes cannot match.
 				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
 					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

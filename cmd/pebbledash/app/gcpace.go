@@ -26,9 +26,8 @@ const (
 	// calmTime is how long GC activity must stay low before the [pacer] reduces the allowed heap growth. calmRate and
 	// calmMarking define low activity.
 	calmTime = 5 * time.Second
-	// busyRate and calmRate are thresholds, in collections per second. The [pacer] allows more heap growth between
-	// collections if the GC runs more often than busyRate. It can allow less only if the GC runs less often than
-	// calmRate.
+	// busyRate and calmRate are thresholds, in collections per second. Above busyRate, the [pacer] doubles the heap's
+	// headroom. Below calmRate, it may halve the headroom.
 	busyRate, calmRate = 4.0, 1.0
 	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
 	// [pacer] raises the allowed heap growth if the work exceeds busyMarking. It can lower the allowed growth only if
@@ -69,8 +68,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Return the allowed heap growth as a percentage of the live heap. Treat the heap as at least minLiveBytes: a tiny
-	// heap would get a huge percentage, which would allow far too much garbage once the heap has grown.
+	// Convert the headroom to a GOGC percentage. The percentage stays in force until the next sample, while the heap
+	// may grow. A tiny heap would get a huge percentage, so count it as minLiveBytes.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -29,7 +29,7 @@ func formatSummary(r *historyclient.Record, coloured bool) string {
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
 }
 
-// wideTable builds the rows of a table of changes. It is true if --wide is set, and the rows then have extra columns.
+// wideTable is the value of --wide, which adds columns to a table of changes. Its methods build the table's rows.
 type wideTable bool
 
 func wideFlag(cmd *cobra.Command) *wideTable {

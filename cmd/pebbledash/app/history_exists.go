@@ -14,8 +14,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has a version of any key in t. It also returns true if the user lacks the
-// permission to check. If it returns false, hint is a note for the caller's error message, or "".
+// mayExist reports whether the history has a version of any key in t. If the user is not allowed to look, it assumes
+// so.
+//
+// If nothing is found and the history is incomplete, hint tells where the history begins. Append it to the error
+// message.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -88,8 +91,7 @@ func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists returns notFoundErr if the history has no version of any key in t. It may extend that error with a note
-// on where the history begins. If the user lacks the permission to check, checkExists returns nil.
+// checkExists is like mayExist, but reports a miss as an error: notFoundErr, followed by the hint.
 func (hr *historyReader) checkExists(t target, notFoundErr error) error {
 	ok, hint, err := hr.mayExist(t)
 	if ok || err != nil {

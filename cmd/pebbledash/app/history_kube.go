@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes a request fail if it reaches a member that runs an older release. Otherwise that member
-	// would answer, and silently omit any object fields that it does not know.
+	// rejectOldMembers makes a request fail on a member of an older release. Members decode the stored objects for this
+	// API, and an old member silently drops the fields that it does not know.
 	rejectOldMembers bool
 }
 
@@ -104,8 +104,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Make the request fail on members of an older release. They reject FieldChanged, so send that field even if
-		// its value is false.
+		// An old member would return objects with fields missing. It also rejects FieldChanged, so send that selector
+		// even if it is false, to get an error instead.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -313,8 +313,8 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open connects to a member, and then resolves and checks the names in targets. The reader covers the time range from
-// start to end. Both bounds have the syntax of historyclient.ParseMoment.
+// open returns a reader for the history from start to end, which have the syntax of historyclient.ParseMoment. targets
+// come from the command line. open resolves their custom resources, and fails if a resource or namespace is unknown.
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Some of gRPC's errors only report a client's mistake, so they belong at debug level. libraryHandler lowers
-	// LevelInfo to that level.
+	// Log gRPC's errors at debug level, because some only report a client's mistake. They enter as LevelInfo, which
+	// libraryHandler turns into debug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }

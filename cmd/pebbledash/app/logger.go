@@ -145,9 +145,8 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Only an empty "msg" is the built-in attribute, because textLogHandler.Handle passes a record with no
-				// message. Any other "msg" belongs to the caller, and must be kept. The record has no time, so there is
-				// no "time" attribute to drop.
+				// A caller may have its own attribute named "msg", which must be kept. The built-in one is always empty
+				// here, because Handle passes on neither the message nor the time.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

@@ -351,8 +351,8 @@ func (s *memberServer) Serve() error {
 			if err := s.checkInitialCorruption(); err != nil || s.lifetime.Err() != nil {
 				return err
 			}
-			// Close s.ready before serving, so that probes on the client ports see the member as ready. A client that
-			// connects between these two steps is not refused, because the sockets are already listening.
+			// Become ready first, so that even the first probe on a client port succeeds. The sockets already listen,
+			// so an early client just waits in the backlog.
 			close(s.ready)
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {

@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore EPIPE only if the reader of the output has gone away. In that case Flush fails with EPIPE too. If Flush
-	// succeeds, an EPIPE in err has another cause, such as a connection to a server.
+	// A closed output, as in "pebbledash ... | head", is not an error. But an EPIPE in err could also come from a
+	// connection to a server. Flush tells them apart: it fails with EPIPE only if the output is closed.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

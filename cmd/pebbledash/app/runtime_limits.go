@@ -34,10 +34,10 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) awake.
+// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) from sleeping.
 //
-// If sysmon sleeps, each sync of the raft log wakes it, and it then polls every 20 µs. If it stays awake, it slows down
-// to one poll every 10 ms. See package sysmon.
+// While awake, sysmon backs off to one poll every 10 ms. Each wake-up resets that interval to 20 µs, and each sync of
+// the raft log would wake a sleeping sysmon. See package sysmon.
 func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })
@@ -50,12 +50,12 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	case given:
 		return goDefault, "GOMAXPROCS is set"
 	case goDefault < processors:
-		// Go has lowered its default to fit a CPU quota. More threads would exhaust the quota early, and the kernel
-		// would then pause the whole process, including heartbeats.
+		// Go has lowered GOMAXPROCS to fit a CPU quota, so keep that value. A higher one would exhaust the quota early,
+		// and the kernel would then pause the whole process, including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
-		// A long task, such as a list or an LSM compaction, can run for ten milliseconds before Go preempts it.
-		// The kernel switches threads much sooner, so extra threads shorten the wait of other goroutines.
+		// Run more threads than there are processors, so that short tasks wait less behind a list or an LSM compaction.
+		// Go preempts such a long task only after ten milliseconds. The kernel switches threads much sooner.
 		n = 2 * goDefault
 		if n+1 >= minKeepAwakeThreads {
 			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts
@@ -74,9 +74,9 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is how many memtables to reserve memory for. Each takes --memtable-mib.
-	//   - The state database gets two. If Pebble needs more, it takes the memory from the block cache.
-	//   - The raft log gets four, because a log in the older format is a Pebble database too.
+	// memTables is the memory to reserve for memtables, as a multiple of --memtable-mib.
+	//   - 2 for the state's two memtables. If Pebble needs more, it takes the memory from the block cache.
+	//   - 4 in case the raft log has the older format: a Pebble database with two memtables of twice the size.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

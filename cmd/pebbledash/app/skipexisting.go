@@ -39,8 +39,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			// Clear --wal-dir, which has no effect anyway. The code below points --data-dir at the staging directory,
-			// and the restore would then reject --wal-dir for being outside --data-dir.
+			// The restore does not use --wal-dir, but checks that it lies inside --data-dir. That check would fail once
+			// --data-dir points at the staging directory, so clear the flag.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

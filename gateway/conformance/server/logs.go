@@ -1,7 +1,7 @@
 package server
 
-// LogArgs returns the flags that set the length of a member's raft logs. With short logs, the member flushes its state
-// often, and soon needs a snapshot if it lags. With long logs, a test would wait minutes or hours for either.
+// LogArgs returns the flags that set the length of a member's raft logs. Pass short to provoke flushes of the state,
+// and snapshots for lagging members. With long logs, these take minutes or hours to occur.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

@@ -20,10 +20,9 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires this goroutine to be locked to its thread.
+		// dieWithParent kills the child when the thread that started it exits, so hold on to this thread.
 		//
-		// The goroutine must unlock the thread before it exits, or Go terminates the thread. The kernel would then kill
-		// any other child process that the thread has started.
+		// Unlock it at the end, or Go terminates the thread. That would kill any other child that was started on it.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

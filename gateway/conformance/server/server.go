@@ -239,7 +239,7 @@ func (s *Server) Kill() error {
 
 // Stop sends SIGTERM and waits for the process to exit. After stopTimeout, it kills the process and returns an error.
 //
-// etcd dies from the signal, so its ProcessState has no exit code.
+// Pebbledash exits normally. If the server is etcd, it dies from the signal, and the ProcessState has no exit code.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {
