@@ -65,9 +65,9 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request claims to come through a kube-apiserver, but this member could not verify the claim. The member
-		// either does not trust that kube-apiserver, or has not loaded the authentication settings yet. Reject the
-		// request, because this authenticator knows only the store's own users.
+		// The request claims to come through a kube-apiserver, but no earlier authenticator has accepted it. This
+		// member does not trust that kube-apiserver, or has not loaded the authentication settings yet. Reject the
+		// request: its user is a Kubernetes user, and must not be mistaken for a user of the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

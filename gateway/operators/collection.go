@@ -39,8 +39,8 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. firstVersion must exceed every
-// version issued by an earlier process, so that clients cannot resume a watch from such a version.
+// newCollection returns a collection whose resource versions start at firstVersion. It refuses a watch from an older
+// version as expired. firstVersion must exceed every version from before a restart, so that clients then list again.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }

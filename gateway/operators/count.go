@@ -118,9 +118,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// prevVer is a copy of the version that was visited before v. The scan visits each key's versions from newest
-	// to oldest. So if both versions have the same key, prevVer has replaced v. The copy reuses its buffers to save
-	// allocations.
+	// prevVer is the previous version in scan order, which is newest first within each key. So if it has the same key
+	// as v, it is the newer version that replaced v. It is a copy, and reuses its buffers to save allocations.
 	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)

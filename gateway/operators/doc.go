@@ -26,8 +26,8 @@
 //  2. A kube-apiserver that has an APIService for this API forwards the requests of its own users. It
 //     identifies itself with its front proxy certificate. That kube-apiserver also decides which
 //     objects its users may see (delegation.go).
-//  3. If forwarding by kube-apiserver is configured, a direct caller must be a user of the store or
-//     present a client certificate.
+//  3. While the store's authentication is off, direct callers may be anonymous. But if forwarding by kube-apiserver is
+//     configured, they need a client certificate, so that they cannot bypass its RBAC.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks
 //     this right for each key as it reads the key (versionauthorizer.go).
 //  5. A watch is authenticated and authorized again before each batch of events (recheck.go).

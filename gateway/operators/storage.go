@@ -134,8 +134,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: end the initial events with a bookmark only if the client allows bookmarks. k8s.io/apiserver sets
-		// SendInitialEvents by default, but panics if it gets a bookmark while AllowWatchBookmarks is false.
+		// NB: SendInitialEvents normally calls for a bookmark after the initial events. But k8s.io/apiserver sets it by
+		// default, even for a client that allows no bookmarks, and then panics if it gets one.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

@@ -36,10 +36,11 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource that is stored at path, or allResources if the path is unknown.
+// resource maps a storage path, such as "deployments", to the resource whose permissions guard it. An unknown path maps
+// to allResources, which demands the widest permission.
 //
-// Permission checks use this result, and not the resource name in the request. So a misleading name cannot give access
-// to the keys of another resource.
+// Permission checks start from the path that is really read, and not from the request's resource name. Otherwise a user
+// could name one resource and be given the keys of another.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known

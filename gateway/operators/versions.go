@@ -301,8 +301,8 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	return r
 }
 
-// keys returns the key range that r selects. The results have the meaning of etcd's key and range_end. Empty fields of
-// r match everything.
+// keys returns the key range that r selects, as etcd's key and range_end. If r has a name, that is a single key.
+// Otherwise it is a prefix, such as /registry/, /registry/pods/ or /registry/pods/shop/.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{r.path, r.namespace} {
@@ -355,9 +355,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since tells the client from which revision the result is complete. Here it describes only the resource
-			// of q.after.Key. If that resource has no history (h.Partly), h.Since would be wrong for a query of all
-			// resources, so clear it.
+			// h.Since tells the client from which revision the result is complete, but this read covers only one key.
+			// If that key has no history (h.Partly), Since is just the last compaction. That would be wrong for a query
+			// of all resources, so clear it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

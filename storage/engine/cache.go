@@ -20,8 +20,7 @@ const (
 	// The cache doubles in size if it is filling up and has more than busyMisses misses per second. At that rate, the
 	// misses cost about 1% of a CPU.
 	busyMisses = 2000
-	// The cache shrinks by a quarter after each calm period. Such a period lasts calmTime, and has at most calmMisses
-	// misses per second.
+	// If misses stay at or below calmMisses per second for calmTime, the cache shrinks by a quarter.
 	calmMisses = 200
 	calmTime   = 30 * time.Second
 )
@@ -39,8 +38,8 @@ type Cache struct {
 	memTables int64
 	// holders is the number of LimitGrowth calls whose release function has not been called yet.
 	holders int
-	// sizeBeforeHold is the cache's size just before LimitGrowth took effect. The cache shrinks back to this size when
-	// all callers of LimitGrowth have called release.
+	// sizeBeforeHold is the cache's size when LimitGrowth took effect. The cache may still grow by maxHoldGrowth, and
+	// gives that back after the last release.
 	sizeBeforeHold int64
 	// unreserve releases the current reservation in Pebble's cache. limitLocked shrinks the cache by reserving part of
 	// its capacity.
@@ -97,9 +96,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// The cache's limit also covers memtables, but Pebble does not report how much it has reserved for them. So there
-	// is no way to compute the limit that leaves exactly size bytes for blocks. Instead, lower the limit in steps until
-	// the cache is small enough.
+	// Pebble has one limit for blocks and memtables together, and c.memTables only estimates the memtables' part. So
+	// start from that estimate, and lower the limit in steps until enough blocks are evicted.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

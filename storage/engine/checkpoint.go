@@ -2,8 +2,8 @@ package engine
 
 import "fmt"
 
-// Checkpoint copies db's flushed data to dir, on the same file system, without blocking writers. The copy has every
-// batch committed before the last flush began, and a prefix of the later batches.
+// Checkpoint copies db to dir, on the same file system, without blocking writers. It does not flush, so recent batches
+// may be missing. The copy has the batches in commit order, without gaps, at least up to the start of db's last flush.
 //
 // Tables are hard-linked, so they take no extra space until db deletes the originals.
 //

@@ -57,8 +57,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	// Rewrite the values of a key range once they are spread over more than this many blob files. [Open] raises this
 	// limit if the memtables are small.
 	//
-	// A lower limit costs CPU: with 20 files, sustained puts of 1 KiB take twice the CPU time in the database. Range
-	// reads would gain nothing, because each blob file is already sorted by key.
+	// Lowering the limit from 80 to 20 doubles the database's CPU time under sustained puts of 1 KiB. It would not
+	// speed up range reads: each blob file is sorted by key, so they read it in order anyway.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -68,8 +68,9 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// An LSM compaction starts once about unsortedBytes of data have been flushed. Writes stall if the unflushed
-	// memtables reach the same total size.
+	// unsortedBytes sets two thresholds:
+	//   - An LSM compaction starts after about unsortedBytes have been flushed.
+	//   - Writes stall while about unsortedBytes of memtables wait to be flushed.
 	unsortedBytes = 128 << 20
 	// minRuns and maxRuns bound Config.runs, the number of memtable flushes after which an LSM compaction starts. Until
 	// that compaction, each flush adds a sorted run that reads must visit.
@@ -78,8 +79,8 @@ const (
 
 // runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
 func (c *Config) runs() int {
-	// Allow more runs if the memtables are small, so that LSM compactions do not become more frequent. With a fixed
-	// number of runs, 8 MiB memtables caused 1.3 times the disk writes of 32 MiB memtables (measured with 1 KiB puts).
+	// Small memtables are flushed more often, so let more flushes pile up before an LSM compaction. With a fixed count,
+	// 8 MiB memtables caused 1.3 times the disk writes of 32 MiB memtables (measured with 1 KiB puts).
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -118,8 +119,10 @@ type Config struct {
 	manifestBytes, longManifest int64
 }
 
-// Open opens the database, or creates an empty one. If the disk fails during Open or later, the database's directory
-// stays locked until the process ends.
+// Open opens the database, or creates an empty one.
+//
+// NB: a database cannot be closed after a disk failure, even one during Open (see [failStop]). Its directory then stays
+// locked until the process ends.
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")

@@ -12,14 +12,14 @@ import (
 // blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system that hides fatal failures from Pebble. It reports them to Config.Fatal and blocks
-// the failing goroutine forever, so that no failed write is taken as durable. These failures are fatal:
+// failStop is a file system that keeps three kinds of failure from Pebble, which mishandles them:
 //
-//   - a failed write, sync or close of a blob file, because Pebble 2.1.7 dereferences nil when it abandons the
-//     file (sstable/blob.FileWriter.Close calls Abort after a failed Finish);
-//   - a failed sync of a directory, after which Pebble panics;
-//   - any failed write during Open, after which Pebble tears down state that its flushes and compactions still
-//     use.
+//   - A write, sync or close of a blob file fails. Pebble 2.1.7 dereferences nil (in sstable/blob.FileWriter.Close).
+//   - A sync of a directory fails. Pebble panics.
+//   - Any write fails during Open. Pebble tears down state that its flushes and compactions still use.
+//
+// failStop reports such a failure to Config.Fatal. It then blocks the failing goroutine forever, so that the write is
+// never taken as durable.
 //
 // failStop is used as a pointer, because Pebble compares FS values with ==.
 type failStop struct {
@@ -53,14 +53,12 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort reports an error that Pebble itself treats as fatal. It stops the deletion of files, and then calls
-// [failStop.fail].
-//
-// Deletions are unsafe after such an error. A running LSM compaction may record its result in a manifest that Pebble
-// will never read, and then delete its input tables. Pebble needs those tables after a restart.
-//
-// After other errors, deletions stay allowed, so that Pebble can remove partly written tables from a full disk.
+// abort is like [failStop.fail], but also blocks all further deletions of files. It is for errors that Pebble itself
+// treats as fatal. Other errors leave deletions allowed, so that Pebble can remove partly written tables from a full
+// disk.
 func (fs *failStop) abort(err error) {
+	// A running LSM compaction may still finish and delete its input tables. But a restart may use an older manifest,
+	// which still needs those tables.
 	fs.aborted.Store(true)
 	fs.fail(err)
 }

@@ -12,8 +12,9 @@ const markerPrefix = "marker."
 
 // markerFS is a file system that syncs the directory before it creates or removes a Pebble marker file.
 //
-// This works around Pebble's issue 5825. Pebble 2.1.7 syncs only after it has created the new marker and removed the
-// old one, so the disk may reorder these steps. A power loss could then leave:
+// A marker names the current manifest. To switch manifests, Pebble 2.1.7 creates the manifest, creates its marker, and
+// removes the old marker. It syncs the directory only at the end, so the disk may reorder these steps (Pebble's issue
+// 5825). A power loss could then leave:
 //
 //   - a marker that names a missing manifest, so that the database does not open;
 //   - no marker at all, so that Pebble creates an empty database.

@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use large files. With the default of 2 MiB, a flush scatters the values over many files. Pebble then has to
-	// rewrite the values sooner, and writes 1.2 times as much to disk.
+	// Use large files. With the default of 2 MiB, a flush makes many small blob files. Pebble rewrites values that are
+	// spread over too many of them (see valueSeparation), and so writes 1.2 times as much to disk.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}

@@ -11,8 +11,8 @@ import (
 // Range is the key range [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin is how long NewFileIters waits before it forces a flush. It must not be zero, or Pebble would
-// never force the flush.
+// flushWithin is how long Pebble waits for a regular flush before it forces one for NewFileIters. It must not be zero,
+// which Pebble takes as no deadline.
 const flushWithin = time.Millisecond
 
 // NewFileIter returns an iterator over [lower, upper) that pins only files and no memtables, so it may be kept for

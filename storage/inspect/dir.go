@@ -227,7 +227,8 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 // Incomplete returns the names of the groups that lag behind in a multi-group change. Such a group has not applied its
 // part of the change, although another group has. The part may even be missing from the lagging group's log.
 //
-// NB: Incomplete can overlook earlier multi-group changes, because the core group stores only the latest one.
+// NB: a stopped member can have several incomplete changes, but core stores only the latest. A group that lags behind
+// an earlier change is overlooked if it has no part in the latest one.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()

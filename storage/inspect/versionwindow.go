@@ -17,8 +17,8 @@ type versionWindow struct {
 	versions []*mvcc.Version
 	// size is the total size of the values in versions.
 	size int
-	// isCut is set once the window has exceeded its limit and dropped its newest versions. From then on, the window
-	// accepts only revisions below w.end.
+	// isCut is set once the versions no longer fit in limit. The window then keeps only the revisions below end, and
+	// leaves the rest to a later pass.
 	isCut bool
 	end   mvcc.Revision
 }

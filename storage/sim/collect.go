@@ -30,8 +30,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// Extent.Bytes must be an upper bound on the encoded size of the streamed key-value pairs. The bound must also be
-	// tight, except in a keys-only range: there it may include the omitted values.
+	// The announced size must not be below the real one, and may exceed it by at most MaxExcess bytes per key. A
+	// keys-only range has no upper limit, because its announced size may count the values too.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

@@ -295,10 +295,8 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 
 // writes returns the keys that ops may put and the spans that ops may delete. ok is false if etcd would refuse ops.
 //
-// etcd refuses a txn that puts a key twice. It also refuses a txn that puts and deletes the same key, if the delete is:
-//   - at the same level of nesting as the put,
-//   - at an outer level, or
-//   - in an earlier nested txn. A delete in a later nested txn is allowed.
+// etcd refuses a txn that could put a key twice, or both put and delete it. Its check misses one case, a put and a
+// later delete in separate nested txns: [Txn{Put k}, Txn{Delete k}] is allowed, but the reverse order is not.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })

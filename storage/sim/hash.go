@@ -16,15 +16,14 @@ import (
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
 // IsHashKV reports whether etcd's HashKV could return hash for the given revision. At the revision of the last
-// compaction, several hashes are possible.
+// compaction there are several valid answers, because etcd may return a hash that it saved while compacting.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on the compacted revision at the time when it was computed. A request for the revision of the last
-	// compaction may get a saved hash, which can date from an earlier compaction. So try the revisions of all past
-	// compactions.
+	// A hash depends on how far the store was compacted. When etcd compacts at revision 20, it saves the hash for 20 as
+	// it was before, with the store compacted only up to, say, 10. Try each past compaction in the role of 10.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -43,9 +42,10 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// As in etcd, the hash includes a compacted change only if it is its key's current version at anchorRev. That is
-	// normally the requested revision. If the store is empty at that revision, anchorRev is the compacted revision.
+	// anchorRev decides which old changes are hashed. A change at or below the compacted revision counts only if it is
+	// still its key's current version at anchorRev.
 	anchorRev := revision
+	// A quirk of etcd: if no key exists at the requested revision, it hashes everything that the compaction has left.
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchorRev = compacted
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the error of etcd's API that err wraps, such as mvcc.ErrCompacted. It returns nil for any other
-// error, such as a disk failure.
+// Semantic returns the sentinel error in err if it is a normal answer to a request, such as mvcc.ErrCompacted. It
+// returns nil for any other error, such as a disk failure.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -45,8 +45,8 @@ type Model struct {
 	MinTTL int64
 	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
 	//   - Keys-only responses omit leases, unless the responses are sorted by value.
-	//   - If a range has a limit and the sort order NONE, only its first limit+1 keys are sorted by the sort target.
-	//     Ranges with a revision filter are not affected.
+	//   - etcd can apply the limit before it sorts: it takes the first limit+1 keys, and sorts only those. This affects
+	//     a range that has a sort target, but no sort order and no revision filter.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.

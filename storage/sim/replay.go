@@ -86,12 +86,12 @@ type Replay struct {
 	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
 	// accounts for. Witness may be nil if there are no such revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash is the logical time of a crash, or 0. A crash may leave a gap in the revisions: one group loses an
-	// unacknowledged change, while another group keeps a later change. A call that was still running at the crash may
-	// have seen the lost change.
+	// Crash is the logical time of a crash, or 0. If it is set, the replay tolerates gaps in the revisions: one group
+	// may have lost an unacknowledged change, while another group kept a later one. It also excuses the answers of
+	// calls that were still running, because they may have seen the lost change.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. It matters if a Compact call got no response. That compaction
-	// may still have taken effect, and other calls may have seen it.
+	// Compacted is the store's compacted revision, or 0. It tells the replay whether an unanswered Compact call took
+	// effect. If so, other calls are allowed to have seen that compaction.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -250,8 +250,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The crash lost this revision. A call that was still running at the crash may have seen the lost change. The model
-	// lacks that change, so it cannot check the call. Discard the call and all later calls of the same worker.
+	// The crash lost this revision, so the model cannot check a call that saw it. Discard such a call. It was still
+	// running at the crash, so its worker's later calls began after the crash. Discard them too.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -271,8 +271,9 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that created the given revision, and runs that call in the model. A call matches
-// if it produces the events that r.Witness returns for the revision.
+// witnessed explains a revision that no acknowledged call created. It tries each unanswered call in the model, and
+// keeps the one that produces the same events as the real store. done is true if the store has no events at that
+// revision.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -296,8 +297,9 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place checks the calls that could have run at the model's current revision, and removes them from their workers'
-// queues. In each queue, it stops at the first call that may belong to a later revision.
+// place replays the calls that fit the model's current revision, and compares their recorded answers with the model's.
+// It removes these calls from their workers' queues. A failed call may fit several revisions, and is placed at the
+// first one where the model agrees.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -350,8 +352,8 @@ func (r *Replay) try(c *Call) error {
 	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
 		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
 	}
-	// Try each compacted revision that may have been in force during the call. A read that overlaps a Compact call
-	// might not see the compaction. This holds even if the read returns a higher revision than the Compact call.
+	// A read that overlaps a Compact call can run before or after it. The revisions in their responses do not
+	// tell which came first. So try each compacted revision that may have been in force during the call.
 	for _, last := range slices.Backward(candidates) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
@@ -403,8 +405,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt updates the model with state that a replay cannot determine. It reads the compacted revision from the target,
-// and every lease for which isUncertain returns true.
+// Adopt copies the compacted revision and the uncertain leases from the store under test into the model. Compactions
+// and lease grants create no revision, so a replay cannot tell whether unanswered ones took effect.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -422,8 +424,8 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		// Copy the TTL even if the model already has this lease ID. The lease may have been revoked and granted again
-		// with another TTL.
+		// Take the TTL from the store, even if the model knows the lease. Calls with an unknown outcome may have
+		// revoked the lease and granted it again with another TTL.
 		if isUncertain(id) {
 			if m.leases[id], _, err = target.Lease(id); err != nil {
 				return err
@@ -471,8 +473,9 @@ func newBounds(calls []*Call) bounds {
 	return b
 }
 
-// revisionRange returns the revisions between which c can have taken effect. low is the greatest revision acknowledged
-// before c began. high is the greatest revision of any call that began before c ended.
+// revisionRange returns the revisions between which c can have taken effect, judging by the other calls' responses.
+//   - low is the newest revision from the calls that ended before c began. c must have seen it.
+//   - high is the newest revision from the calls that began before c ended. c cannot have seen a later one.
 func (b bounds) revisionRange(c *Call) (low, high int64) {
 	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }

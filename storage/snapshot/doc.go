@@ -21,8 +21,8 @@
 //	cluster           clusterVersion                       such as 3.6.0
 //	alarm, auth, authUsers, authRoles                      see Tables
 //
-// Integers are big-endian. If the store's latest revisions changed no key, the bucket "key" ends with a tombstone of an
-// empty key, which records the store's revision.
+// Integers are big-endian. The store's revision can be ahead of its last change, for example after a restore with
+// --bump-revision. To record that revision, the bucket "key" then ends with a tombstone of an empty key.
 //
 // # Invariants
 //

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns the hash that a member would compute for the file's data at a revision (see [mvcc.HashKV]). It also
-// returns the greatest revision in the file. Unlike etcd, it skips any stored KeyValue whose key is empty.
+// HashKV returns the hash that a member would compute for the file's data at a revision, if it were compacted at the
+// given compacted revision (see [mvcc.HashKV]). It also returns the greatest revision in the file.
 func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint32, maxRevision int64, err error) {
 	live, maxRevision, err := f.liveAt(ctx, revision)
 	if err == nil && len(live) == 0 {
@@ -24,6 +24,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
+		// A row with an empty key only records the store's revision (see doc.go). etcd would hash it, but a member has
+		// no such row.
 		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
 			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
 		}

@@ -138,8 +138,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// A key refers to a lease that is missing, because the lease was revoked after the snapshot's revision. Add a lease
-	// with the same ID and a short TTL. Otherwise the key would never expire.
+	// Keys are read at the snapshot's revision, but leases have no revision and are read later. So this key's lease was
+	// revoked in between. Add a lease with the same ID and a short TTL, or the key would never expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})

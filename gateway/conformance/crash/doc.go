@@ -33,8 +33,8 @@
 //
 //  1. An acknowledged write is in the history at exactly the revision of its response, with
 //     exactly its changes. A write that changed nothing made no revision.
-//  2. An unacknowledged write is applied once and completely, or not at all. It does not take effect
-//     after the first response that follows the restart.
+//  2. An unacknowledged write is applied once and completely, or not at all. Its fate is settled by the time the
+//     restarted server first answers.
 //  3. Revisions are consecutive and never used twice. A kill may leave a gap, but only above the highest
 //     revision that any client had seen before the kill.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
@@ -49,8 +49,8 @@
 //  9. Once a member has responded at a revision, it never shows an older state, not even to
 //     serializable reads or new watches.
 //
-// In a cluster, the clients use a single member, and all these rules apply to that member. The only exception
-// is a leader change, which may cause errors and missing revisions.
+// In a cluster, the clients use a single member, and all these rules apply to that member. A leader change relaxes two
+// of them: it may leave a gap in the revisions (rule 3), and may cause errors (rule 8).
 //
 // NB: these tests cannot detect a missing sync, because a killed process loses nothing that it has handed to
 // the kernel. The tests of storage/group check that writes are synced before they are acknowledged. Those tests
