@@ -26,7 +26,7 @@ var (
 	errLocalMessage  = errors.New("unexpected ReadIndex message from another member")
 	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
 	// placeholder.go). An older release could send such an entry.
-	errPlaceholder = errors.New("a received raft entry has no data, only a reference to the sender's memory")
+	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
 )
 
 // check returns an error if a message is not safe to pass to raft.
