@@ -571,11 +571,10 @@ func (g *Group) apply(m *raftpb.Message) {
 // log passes raft's append message m to the log writer. If m changes only the commit index, log saves a sync by writing
 // that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Do not write a commit index on its own.
-	//
-	// A restarted replica applies configuration changes only up to its stored commit index. For safe elections, it must
-	// miss at most the last change in its log (docs/protocol.md, 8). This holds, because a change is proposed only
-	// after the previous one has committed, and is written together with the newest commit index.
+	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A restarted replica applies
+	// configuration changes up to its stored commit index, and must miss at most the last change in its log. This
+	// holds, because a change is proposed only after the previous one has committed, and is written together with the
+	// newest commit index.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

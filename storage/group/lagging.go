@@ -39,7 +39,7 @@ func (g *Group) yieldsElection() bool {
 // candidate's log was out of date.
 //
 // The pre-vote normally stops such a candidate, but the sequencer's replica skips it when the leader is gone (see
-// RequestLeadership). If that replica then loses, the group would be leaderless for another election timeout.
+// RequestLeadership). Campaigning at once keeps the group from being leaderless for another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -23,8 +23,8 @@ const (
 func (g *Group) proposeToRaft(data []byte) error {
 	// Use no placeholder in these cases:
 	//   - The entry is small.
-	//   - The pending placeholders would stand for more than one message can hold. They are short, so raft could put
-	//     them all in one message.
+	//   - The real data of the pending placeholders would exceed maxMessageBytes. Placeholders are short, so raft could
+	//     put them all in one message.
 	//   - This replica is not the leader. It would forward the placeholder to the leader, without the data.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {

@@ -141,8 +141,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a quorum record on disk that all entries applied here so far are committed. These members
-// then still know it after a crash.
+// SpreadCommitIndex makes a quorum of members store a commit index that covers all entries applied here so far. Even
+// after a crash, these members then know that the entries are committed.
 //
 // The group's loop calls onApplied when this is done, unless the epoch ends first. SpreadCommitIndex does nothing
 // before [Group.Begin] is called.
@@ -156,10 +156,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Propose an empty entry, because a member stores the leader's commit index with every entry that it appends.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The leader's commit index had to cover everything that was applied here before the proposal. A new
-			// leader's index can be too low until it commits an entry of its own term.
-			//
-			// If the empty entry has appliedTerm, its leader had already committed such an entry. Otherwise try again.
+			// A new leader's commit index can be too low until it commits an entry of its own term. If the empty
+			// entry's term is appliedTerm, its leader had already done so. Otherwise try again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -335,7 +333,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Other errors must wait, because they may reveal uncommitted writes. A redirect is no answer to the client.
+		// Return a redirect at once, because the client never sees it. Other errors may reveal uncommitted writes, so
+		// they wait like any answer.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
