@@ -54,8 +54,8 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 	return all
 }
 
-// cut shrinks the time slot c.slot to about c.keep bytes, by deleting its oldest versions. It returns false and no
-// error if it has to skip the deletion, for example for lack of disk space.
+// cut deletes the oldest versions of c.class in the time slot c.slot, until about c.keep bytes of them remain. It
+// returns false and no error if it has to skip the deletion, for example for lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {

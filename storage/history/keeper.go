@@ -66,8 +66,8 @@ func (k *keeper) BeginRound(from, to int64) {
 // versions).
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. The size limit is checked between the rounds of [mvcc.Store.Scrub], so a large
-// round would take the history far beyond that limit.
+// MaxRoundBytes implements mvcc.Keeper. The history can trim a round of [mvcc.Store.Scrub] only after the round has
+// ended, so a large round would take it far beyond its size limit.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.

@@ -357,7 +357,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// Only this slot's cut has failed. Later slots may still be cut.
+		// skipCut applies to one slot only. Later slots may still be cut.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)
