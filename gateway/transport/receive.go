@@ -413,8 +413,8 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked marks a call as running, and returns true if the caller should start its handler. Otherwise the call
-// needs nothing more from the caller: it was already ending, or beginLocked has refused or postponed it.
+// beginLocked reports whether the caller should start the call's handler. If so, it marks the call as running.
+// Otherwise the caller has nothing to do: the call was already ending, or beginLocked has refused or postponed it.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -449,8 +449,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance distributes about eventsPerPass new events to the spans, and reports whether more are waiting. The caller
-// must then call wakeStreams.
+// advance distributes up to about eventsPerPass new events to the spans, and reports whether more are waiting. The
+// caller must then call wakeStreams.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -524,8 +524,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Leave the bulk delete to the next call. It can end live delivery to a span, so the events collected
-				// so far must first reach the spans' logs, after this loop.
+				// A bulk delete can end live delivery to a span, so the events collected so far must first reach the
+				// spans' logs. That happens after this loop. Leave the bulk delete to the next call.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -607,7 +607,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Keep skipToTailLocked from raising h.fanned. Until the watchers are woken, their streams would take them for up
+	// Keep skipToTailLocked from raising h.fanned. Until the watchers are woken, their streams would consider them up
 	// to date, and report progress past the skipped events.
 	h.wakePending = true
 	h.skipToTailLocked()

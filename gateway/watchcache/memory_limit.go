@@ -12,7 +12,7 @@ const (
 // recentLimit is a memory limit that scales with the store's size. It applies separately to each of these caches:
 //   - the recent events of all keys ([window])
 //   - the recent events of each resource, summed over all resources ([eventBuffer])
-//   - the keys' current values, which become the PrevKv of future events ([previousValues])
+//   - the current values of recently changed keys, which become the PrevKv of future events ([previousValues])
 //   - the PrevKv of past events ([attachments])
 type recentLimit struct{ bytes atomic.Int64 }
 

@@ -7,15 +7,15 @@ import "cmp"
 //   - R must be below every undelivered event.
 //   - R must be at least the highest revision that the client has seen (Stream.maxShown).
 //
-// Usually all events are delivered, and R is the hub's revision (Hub.fanned). Under constant load, no R might ever fit.
-// If watcher A has received revision 15 while watcher B still waits for 11, R must be both at least 15 and below 11. By
-// the time B reaches 15, A has moved on.
+// Usually all events are delivered, and R is the hub's revision (Hub.fanned). Under constant load, there might never be
+// a valid R. If watcher A has received revision 15 while watcher B still waits for 11, R must be both at least 15 and
+// below 11. By the time B reaches 15, A has moved on.
 //
 // So the stream sets a barrier, at 15 in this example: A pauses there until B has reached it too. The stream sets no
 // barrier while a watcher is catching up on old events, because that may take long.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. One Delivery may answer several
-// requests, but an older request never waits for a newer one's revision.
+// requests, but newer requests never delay the oldest pending one.
 //
 // As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a future revision.
 func (s *Stream) RequestProgress() {

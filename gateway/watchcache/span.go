@@ -31,8 +31,8 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies it when it enters that
-	// list, and can so tell later whether it is still there.
+	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies it on entering that
+	// list, so that it can tell later whether it is still there.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int

@@ -57,8 +57,8 @@ type Watcher struct {
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards the fields cursor, round and place.
 	cursor int64
-	// round tells whether the watcher is still in the list span.idle. It is there only as long as this copy equals
-	// span.round.
+	// round is a copy of span.round from when the watcher entered the list span.idle. If the two differ, the watcher is
+	// no longer in that list.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.

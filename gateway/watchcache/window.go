@@ -34,8 +34,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if this part of the window holds a bulk delete. The delete's revision is then its only batch. Readers
-	// must first see that batch (segment.n > 0), because storing segment.n publishes this field.
+	// bulk is set if the segment holds a bulk delete. The delete's revision is then the segment's only batch. Read bulk
+	// only after seeing segment.n > 0, because storing segment.n publishes this field.
 	bulk *bulk
 	// These fields count the bytes and events in this part of the window. A bulk delete's events are added later, when
 	// they are loaded (window.grow).
@@ -138,8 +138,8 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch of events to the window. bulkDelete is nil for an ordinary batch. The result is true if
-// publish had to add a block ([segment]) to the window.
+// publish appends a batch of events to the window, and reports whether it had to add a [segment] for them. bulkDelete
+// is nil for an ordinary batch.
 //
 // REQUIRES: Hub.publishMu is held, and reset has been called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (addedSegment bool) {
@@ -202,8 +202,8 @@ func (w *window) isFullLocked(oldestEnd int64) bool {
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend adds an empty block ([segment]) for the events above revision base, and returns it. seg is the window's last
-// block so far. extend also drops the oldest blocks while the window is full.
+// extend adds an empty [segment] for the events above revision base, and returns it. seg is the window's last segment
+// so far. extend also drops the oldest segments while the window is full.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
