@@ -30,9 +30,9 @@ import (
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// 'k' records occur only if a compaction has removed some of the changes (see ChangesHead.Gap). They list the older
-// versions that still exist, and a restore deletes the rest. RevokedTTL marks a lease that no longer exists. A delta is
-// the difference from the main revision of the previous 'k' or 'v' record.
+// 'k' records occur only if a compaction has removed some of the changes (see ChangesHead.Gap). They list the versions
+// at or below ChangesHead.After that still exist. RevokedTTL marks a lease that no longer exists. A delta is the
+// difference from the main revision of the previous 'k' or 'v' record.
 //
 // Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
 // protocol, and should not be changed.

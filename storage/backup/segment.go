@@ -107,9 +107,8 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 
 // OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// A segment can add no revision, for example if only leases have changed. Its time then decides its order. If the
-	// member's clock is behind, the segment would sort too early, and a restore would skip it. So move its time past
-	// the predecessor's.
+	// A segment that changes only leases ends at the same revision as its predecessor, so its time decides its order.
+	// If the member's clock is behind, the segment would sort too early, and a restore would skip it.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -121,8 +121,8 @@ type Config struct {
 
 // Open opens the database, or creates an empty one.
 //
-// NB: a database cannot be closed after a disk failure, even one during Open (see [failStop]). Its directory then stays
-// locked until the process ends.
+// NB: after a disk failure, Close might never return (see [failStop]). The directory then stays locked until the
+// process ends. It also stays locked if the disk fails during Open.
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")

@@ -12,7 +12,7 @@ import (
 // blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system that keeps three kinds of failure from Pebble, which mishandles them:
+// failStop is a file system that hides three kinds of failure from Pebble, which mishandles them:
 //
 //   - A write, sync or close of a blob file fails. Pebble 2.1.7 dereferences nil (in sstable/blob.FileWriter.Close).
 //   - A sync of a directory fails. Pebble panics.
@@ -53,9 +53,8 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like [failStop.fail], but also blocks all further deletions of files. It is for errors that Pebble itself
-// treats as fatal. Other errors leave deletions allowed, so that Pebble can remove partly written tables from a full
-// disk.
+// abort is like [failStop.fail], but also turns later deletions of files into no-ops. It is for errors that Pebble
+// itself treats as fatal. After other errors, Pebble can still remove partly written tables from a full disk.
 func (fs *failStop) abort(err error) {
 	// A running LSM compaction may still finish and delete its input tables. But a restart may use an older manifest,
 	// which still needs those tables.

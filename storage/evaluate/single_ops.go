@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Try to list the keys, unless the context carries key counts. Those show that an earlier attempt has already
-		// found too many keys. In both cases, errMany asks the caller for a bulk delete.
+		// If the context carries key counts, an earlier attempt has already found too many keys. So skip the scan, and
+		// assume errMany.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
