@@ -27,9 +27,9 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Clients may have seen a revision above the closed one, because one group can be ahead of the others. Read at that
-	// revision if the requested groups have applied it, so that it does not seem to go back. This shortcut is for a
-	// former sequencer, which knows which of its changes are still unapplied.
+	// Clients may have seen a revision above the closed one, because one group can be ahead of the others. Read at the
+	// higher revision if the requested groups have applied it, so that clients do not see the revision go back. This
+	// shortcut is for a former sequencer, which knows which of its changes are still unapplied.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
@@ -70,7 +70,7 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck waits with waitFn, but gives up with errStuck if this member stops applying changes (see
+// unlessStuck waits with waitFn, but gives up with errStuck if this member stops catching up (see
 // [readPath.isStuck]). To check that, it restarts waitFn every Config.TickInterval.
 func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {

@@ -209,8 +209,8 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // commitExtraEntry makes the members record on disk that a membership change is committed. Otherwise, after a crash,
 // they could restart with the old membership, and a majority of the new one might be unable to elect a leader.
 //
-// A member saves its commit index only when it appends an entry. So commitExtraEntry proposes an empty entry in each
-// group, and waits up to an election timeout for these entries to be applied.
+// A member defers saving its commit index until it appends an entry. So commitExtraEntry proposes an empty entry in
+// each group, and waits up to an election timeout for these entries to be applied.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	// The empty entry ensures that every majority includes a member that knows of the commit. Skip it in two cases:
 	//   - With at most two voters, every majority includes all voters anyway.

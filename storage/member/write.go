@@ -12,8 +12,8 @@ import (
 // writePath submits writes to their raft groups if this member is the sequencer, which assigns revisions. Otherwise it
 // forwards them to the sequencer.
 //
-// A simple write goes straight into a [WriteBatch], which never blocks. Any other write calls writePath.do on its own
-// goroutine. That method also uses a WriteBatch, but can block before and after it, in order to:
+// Most writes go straight into a [WriteBatch], which never blocks. A write that [WriteBatch.Add] refuses goes through
+// writePath.do. That method also uses a WriteBatch, but can block before and after it, in order to:
 //   - wait for a sequencer
 //   - read cluster records, such as the auth table
 //   - count the keys of a range
