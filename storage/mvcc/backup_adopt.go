@@ -170,8 +170,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach removes the stale entries of d.Lease from the lease index. The pending bulk delete d would have removed them,
-// but [Adopt] drops d. Only the keys that had the lease at the backup's revision keep their entries.
+// detach removes the stale rows of d.Lease from the lease index. The pending bulk delete d would have removed them,
+// but [Adopt] drops d. Only the keys that had the lease at the backup's revision keep their rows.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -212,7 +212,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 		return 0, err
 	}
 	// The key reverts to its version at the backup's revision, so attach it to that version's lease. Do so even if the
-	// lease is the same, because the key's entry in the lease index was deleted above.
+	// lease is the same, because the key's row in the lease index was deleted above.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err

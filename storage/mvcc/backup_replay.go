@@ -167,7 +167,7 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay, and removes stale entries from the lease index.
+// Finish completes the replay, and removes stale rows from the lease index.
 //
 // Leases have no revisions, so the restored leases might not match the restored keys exactly. If a key's lease is
 // missing, Finish takes it from fallbackLeases.

@@ -253,8 +253,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next batch of d's keys, and records d's progress. It also removes the
-// keys from the lease index, unless one of laterDeletes still has to find them there.
+// writeTombstones writes the tombstones for the next batch of d's keys, and records d's progress. It also updates the
+// lease index (see detachDeleted). laterDeletes holds the pending BulkDeletes after d.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, isLastBatch bool) (err error) {
@@ -289,7 +289,7 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes the keys that d has deleted from the lease index. A key stays in the index in two cases:
+// detachDeleted removes d's keys from the lease index. A key stays in the index in two cases:
 //   - It was put again with the same lease.
 //   - A later BulkDelete revokes the lease. That BulkDelete reads the index to find its keys.
 //

@@ -45,8 +45,8 @@ func HashKV(
 	}
 	// etcd skips a version at or below the compacted revision unless it is still its key's current value at rev.
 	//
-	// Copy a quirk of etcd: if all keys are deleted at rev, it skips nothing. It then hashes every version that was
-	// current at the compacted revision.
+	// Copy a quirk of etcd: if no key exists at rev, etcd hashes every version that was current at the compacted
+	// revision.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

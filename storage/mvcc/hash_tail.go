@@ -21,7 +21,8 @@ type HashTail struct {
 }
 
 // NewHashTail hashes the changes between the previous compaction and a new one at the given revision. Call it before
-// the new compaction is scrubbed. It returns nil if it comes too late, for example after a restart in mid-scrub.
+// the new compaction is scrubbed. It returns nil if that scrub is done, or if the stores are scrubbed up to different
+// revisions, as can happen after a restart.
 //
 // REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -35,7 +36,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If all keys are deleted, a quirk of etcd makes the head cover versions that the new compaction frees (see
+	// If no key is left, a quirk of etcd makes the head cover versions that the new compaction frees (see
 	// [HashKV]). They cannot be read later, so hash the head now too.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0

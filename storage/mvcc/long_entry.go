@@ -5,8 +5,8 @@ import "errors"
 // A long entry is a log entry that is too large for one Pebble batch. Its puts and deletes are written in several
 // batches, and only the last batch marks the entry as applied:
 //
-//  1. Clients see nothing until the last batch, because the new rows are above the store's revision.
-//     Only storage/evaluate can read them earlier. That is harmless, because it must see the changes of
+//  1. Until the last batch, the new rows are above the store's revision. Only reads that take no revision
+//     see them, such as LeaseKeys and those of storage/evaluate. Evaluation must see the changes of
 //     entries in flight anyway.
 //  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
 //     after the restart and writes the same rows. Rows without a revision, such as records and
