@@ -116,8 +116,8 @@ var ownGroups = []string{"events", "leases", "pods"}
 // startMix starts the store under test. It returns the servers, a function that maps a resource to its address, and a
 // function that stops the servers.
 //
-// A peer with overrides imitates kube-apiserver's --etcd-servers-overrides: events, leases and pods each get their own
-// address. Pebbledash serves them on extra listeners, and etcd needs an extra server for each.
+// If [peer.overrides] is set, events, leases and pods each get their own address, as with kube-apiserver's
+// --etcd-servers-overrides. Pebbledash serves them on extra listeners, and etcd needs an extra server for each.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

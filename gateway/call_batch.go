@@ -37,7 +37,7 @@ func (s *Server) newBatch() callBatch {
 }
 
 // serveBatch starts the calls that arrived in one read from a connection. It does not block. It returns how many of
-// them run without a goroutine of their own (see [asyncCall]). The others are served as ordinary gRPC calls.
+// them start without a goroutine of their own (see [asyncCall]). The others are served as ordinary gRPC calls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {

@@ -40,7 +40,7 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// A step's failures are the total at its end minus the total at its start. settleFailures adds the former later.
+	// Subtract the total number of failures at the step's start. settleFailures later adds the total at its end.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

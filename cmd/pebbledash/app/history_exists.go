@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has a version of any key in t. If the user is not allowed to look, it assumes
-// so.
+// mayExist reports whether the history has a version of any key in t. It also returns true if the user lacks the
+// permission to check.
 //
 // If nothing is found and the history is incomplete, hint tells where the history begins. Append it to the error
 // message.

@@ -76,7 +76,7 @@ const (
 	minTableMiB   = 4
 	// memTables is the memory to reserve for memtables, as a multiple of --memtable-mib.
 	//   - 2 for the state's two memtables. If Pebble needs more, it takes the memory from the block cache.
-	//   - 4 in case the raft log has the older format: a Pebble database with two memtables of twice the size.
+	//   - 4 in case the raft log has the older format: a Pebble database whose memtables are twice as large.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

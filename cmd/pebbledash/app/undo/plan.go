@@ -105,8 +105,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// Do not trace a PersistentVolumeClaim through a Pod or a run-once object such as a Job. Their claims are meant to
-	// be deleted with them.
+	// Record the owners, so that a PersistentVolumeClaim can be traced to its indirect owners. Omit Pods and run-once
+	// objects such as Jobs, because their claims are meant to be deleted with them.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
