@@ -26,8 +26,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because Leave can call this method again. Leave resumes waiting requests, and
-	// one of them may flush this list's connection. That frees the list's answer, and so calls [markPool.Put].
+	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave resumes waiting requests,
+	// and one of them may flush this list's connection. That frees the list's answer, so [markPool.Put] calls leave.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}

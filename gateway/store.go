@@ -20,8 +20,8 @@ type Store interface {
 	// checked against a table of records, such as the auth table, pass the version of that table. If the table has
 	// changed since, Do changes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. The caller must report
-	// the end of each write in the batch to one of the next two methods.
+	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. For each write that
+	// the batch accepts, the caller must later call ObserveWrite or ObserveAbandonedWrite.
 	NewWriteBatch() member.WriteBatch
 	// ObserveWrite updates the metrics when a batched write has finished.
 	ObserveWrite(p *group.Proposal)

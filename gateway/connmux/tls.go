@@ -21,7 +21,7 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		// If the client offers both protocols, choose HTTP/2 only if a Mux runs the handshake. A listener without a
-		// Mux, such as a metrics port, serves no gRPC and chooses HTTP/1.1.
+		// Mux, such as a metrics port, chooses HTTP/1.1.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -35,8 +35,8 @@ const (
 // when it resumes, and deletes the remaining keys.
 type gap struct {
 	batch *batch
-	// snapshotKeys holds the keys that the source had at the end of the gap, with their mod revisions. The
-	// destination's other keys must be deleted. It is nil once the deletions have been planned for the last time.
+	// snapshotKeys maps the keys in the source's snapshot to their mod revisions at the end of the gap. The
+	// destination's other keys must be deleted. The map is nil once the deletions have been planned for the last time.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
@@ -118,8 +118,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 // replan recovers lost deletions. A delayed batch or a second migration may have written the same revisions first. The
 // destination then skips this migration's version of those revisions, including its deletions.
 //
-// replan brings the destination up to revision-1, lists its keys, and plans to delete the surplus ones from revision
-// on.
+// replan brings the destination up to revision-1, lists its keys, and plans the remaining deletions. The new plan
+// starts at the given revision.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

@@ -11,12 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// The write guard checks that clients have stopped writing to the source. It ignores lease expiries, which go on for an
-// hour (the TTL of Kubernetes events) after the last kube-apiserver has stopped. Missing an expiry is safe, because the
-// lease will also expire at the destination.
-
 // A writeGuard detects clients' writes to the source cluster while [Finish] runs. All retries within Finish share one
 // guard.
+//
+// The guard ignores lease expiries, which go on for an hour (the TTL of Kubernetes events) after the last
+// kube-apiserver has stopped. Missing an expiry is safe, because the lease will also expire at the destination.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool

@@ -34,8 +34,8 @@ const (
 	// keptAnswers are short answers, and the answers of calls that are unsafe to repeat. If their memory [budget] is
 	// full, the server still queues them, but makes new calls wait.
 	keptAnswers = iota
-	// fittingReads is the kind for a read-only call's answer that fits into the stream's send window. It has its own
-	// budget because it never waits for the client to read that particular stream.
+	// fittingReads are answers that fit into their stream's send window, and belong to read-only calls. Such an answer
+	// never waits for the client to read that particular stream.
 	fittingReads
 	// wideReads are answers that exceed their stream's send window, and belong to read-only calls. Such an answer
 	// stays queued until the client reads from its stream.

@@ -179,8 +179,8 @@ func (s *Call) decode(v any) error {
 
 // The method answer ends a unary call with a message or an error.
 //
-// A read-only call (see Config.Repeatable) stays open if its [budget] for unread answers is full. Its message is
-// dropped, and its handler runs again when the budget has room.
+// The large message of a read-only call (see Config.Repeatable) is dropped if its [budget] for unread answers is full.
+// The call then stays open, and its handler runs again when the budget has room.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

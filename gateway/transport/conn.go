@@ -78,8 +78,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory held by requests that no handler has taken over yet, in bytes. Such a request is still
-	// arriving, or its call is postponed (see postponeLocked). The limit is maxIncompleteBytes.
+	// unfinished is the memory, in bytes, held by messages that are still arriving, and by the requests of postponed
+	// calls (see postponeLocked). The limit is maxIncompleteBytes.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget

@@ -94,7 +94,7 @@ func (c *conn) expire() {
 		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		// The call stays open. Answering it is up to the batch handler.
+		// The call stays open. The caller of OnEnd must still answer it.
 		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()

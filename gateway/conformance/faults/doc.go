@@ -37,6 +37,7 @@
 //	kubelet_test.go      starts, probes and stops a pod
 //
 // # The checker
+//
 // The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change
 // creates the next revision, and every response carries its revision. So the order of all answered requests is known.
 // Each written value contains the id of its request. At the end, a watch from the first revision therefore shows at
@@ -56,6 +57,7 @@
 // same requests on its own model. A search that times out is a failure too.
 //
 // # The faults
+//
 // The tests make rare states common. In some sessions (runs of a cluster under one fault), members keep so little of
 // their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
 // short logs.
