@@ -37,8 +37,8 @@ type Version struct {
 // NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for a flush, so that a long-lived view
 // keeps no memtables in memory.
 //
-// compactedRev must return the current compacted revision. NewView calls it once the view is open, so that it misses no
-// concurrent compaction.
+// compactedRev must return the current compacted revision. NewView calls it after opening the view, so that it misses
+// no concurrent compaction.
 //
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {

@@ -51,8 +51,8 @@ type storeWalk struct {
 // newWalk begins a walk over the changes to all keys in the main revisions [from, to]. span limits only the unwritten
 // tombstones of a pending [BulkDelete]: the walk skips those outside span.
 //
-// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that from
-// is not compacted in any store.
+// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
+// store is compacted beyond the start of the range.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {

@@ -110,8 +110,8 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls, and wakes the synchronous callers. It returns the asynchronous calls, which must be
-// passed on to Config.Answered.
+// close fails all pending calls, and wakes the synchronous callers. It returns the asynchronous calls. Pass them to
+// Transport.answered.
 //
 // REQUIRES: the send queue ([outbox]) is closed. Otherwise a call could fail with ErrNotSent and still be sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {

@@ -156,9 +156,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries to move from old segments to the new one. All groups share the segments, so a few
-// entries of an idle group would otherwise keep old files from being reused. A group's entries are moved all together,
-// and only if they fit (see maxCopyFraction).
+// entriesToCopy returns the entries to copy to the new segment, so that an idle group does not keep old segments from
+// being reused. A group's whole log is copied if it begins in an old segment (minCopyAge) and fits (maxCopyFraction).
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

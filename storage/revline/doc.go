@@ -13,8 +13,8 @@
 //
 //  1. Within an epoch, each revision is handed out once, and is greater than the previous one.
 //  2. The current revision ([Line.Present]) is the newest that this member may report to clients. It never
-//     decreases. The sequencer raises it when any group applies a change. Another member raises it when it
-//     learns of a newer revision, even one that it has not applied yet.
+//     decreases. On the sequencer, it is the greatest revision that any group has applied locally. Another
+//     member raises it when it learns of a newer revision, even one that it has not applied yet.
 //  3. The closed revision ([Line.Closed]) never decreases. This member has applied all changes up to that
 //     revision, in all groups. No new change will appear at or below it.
 //  4. Events are published once, in revision order, in whole revisions, and only up to the closed revision.

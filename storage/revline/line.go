@@ -71,9 +71,8 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the newest applied revision as of this member's last epoch, counting that epoch's late writes.
-	// Later sequencers hand out only greater revisions, so this member knows of every change up to ownRevision. It is 0
-	// during an epoch.
+	// ownRevision is the greatest applied revision from this member's last epoch or earlier. It can still rise after
+	// the epoch ends. Later sequencers hand out only greater revisions. It is 0 while this member is the sequencer.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported. A deposed sequencer can get such a
 	// report before it notices that it was replaced. It keeps the revision here until its epoch ends (see
@@ -178,8 +177,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// This member has applied everything from earlier epochs, so the reported revision comes from a newer
-			// sequencer. Refuse the epoch. A sequencer treats its current revision as applied, and would close it.
+			// This member has applied everything from earlier epochs, so l.seenRevision comes from a newer sequencer.
+			// Refuse the epoch. Otherwise this member would close that revision without having applied it.
 			return
 		}
 		ok = true
@@ -334,7 +333,7 @@ func (l *Line) update(fn func()) {
 // settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
 // waiters.
 //
-// If a group has just applied changes, pass its index and those changes. Otherwise pass an empty Outcome.
+// If a group has just applied changes, pass them and its position in l.groups. Otherwise pass an empty Outcome.
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -407,7 +406,7 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists, but this member still acts as one. Defer the report until the epoch ends. A
+		// A newer sequencer exists, but this member's epoch has not ended yet. Defer the report until it has. A
 		// sequencer treats its current revision as applied, so raising it now would close unapplied revisions.
 		return
 	}

@@ -132,8 +132,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether a former sequencer can read the given groups at revision without waiting. That
-// is the case if revision is not newer than this member's last epoch, and the groups have applied every change up to
-// it. It returns false while this member is the sequencer.
+// is the case if revision dates from this member's last epoch or earlier, and the groups have applied every change up
+// to it. It returns false while this member is the sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

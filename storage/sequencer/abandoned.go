@@ -30,7 +30,7 @@ type Findings struct {
 	// another group received its part while core's replica lagged behind.
 	//
 	// The value is the index at which core's log should have the first such change. The cluster committed the change at
-	// that index, so any local entries from there on were never committed.
+	// that index, so the entries in core's local log from there on were never committed.
 	MissingDecision uint64
 	// Unverified is set if a decision may be missing although MissingDecision does not report it. A group has applied a
 	// multi-group change, but has compacted the revisions needed to compare it with core's log.
@@ -81,9 +81,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Some group has its part of a change that core committed at index s.lastCompleted. If core's local log is
-	// uncommitted at that index, it lacks the real change. The earlier checks can miss this: they compare only effects,
-	// and the uncommitted entry may happen to have the same ones.
+	// Some group has its part of a change that core committed at index s.lastCompleted. If core's local entry at that
+	// index is abandoned, the log lacks the real change. The earlier checks can miss this: they compare only effects,
+	// and the abandoned entry may happen to have the same ones.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -156,8 +156,8 @@ func (s *survey) noteMismatch(id uint64) {
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// Core's log has a decision at the right index, but it may be a stale one. A newer sequencer may have committed a
-	// different decision at that index. So check that the group has applied this decision's effects.
+	// A decision at the right index of core's log is not enough, because a newer sequencer may have committed a
+	// different one at that index. So check that the group has applied the logged decision's effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -290,8 +290,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		// No conflict: w is a multi-group write, and this group may have applied its part of w.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
-		// A group applies revisions in order. Had w been committed, this group could not have reached its current
-		// revision without applying its part of w. But it has.
+		// This group has reached the first revision of its part of w, but has not applied that part. A group applies
+		// revisions in order, so w was not committed.
 		return true, nil
 	}
 	for _, revision := range w.revisions {

@@ -55,8 +55,7 @@ type round struct {
 	// pendingCallbacks counts the callbacks that must still arrive before the [round] can take its next step.
 	pendingCallbacks int
 	effects          []evaluate.GroupEffects
-	// coreEffects is the core group's share of effects. It is used only if the batch changes several groups. A batch
-	// that changes one group is proposed directly from effects.
+	// coreEffects is the core group's share of round.effects. It is used only if the batch changes several groups.
 	coreEffects []byte
 	// encodedEffects is the encoded form of round.otherEffects. It is logged in core's [group.KindDecision] entry.
 	encodedEffects []byte
@@ -142,8 +141,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 			break
 		}
 		// NB: determine the request's groups only now, because they can grow while it is queued. For example, a lease
-		// revocation needs every group that uses the lease. A group starts to use a lease only through a multi-group
-		// request, and none is running now.
+		// revocation needs every group that uses the lease. A group other than core starts to use a lease only through
+		// a multi-group request, and none is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}

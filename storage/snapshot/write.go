@@ -138,8 +138,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// Keys are read at the snapshot's revision, but leases have no revision and are read later. So this key's lease was
-	// revoked in between. Add a lease with the same ID and a short TTL, or the key would never expire.
+	// The key's lease is missing, so it was revoked after the snapshot's revision (see [mvcc.View.Leases]). Add a lease
+	// with the same ID and a short TTL, or the key would never expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})
