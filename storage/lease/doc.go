@@ -18,7 +18,8 @@
 //     outcome. The lease becomes renewable again only when all countdowns restart: at Promote, or when expiry
 //     resumes after [Lessor.Pause].
 //  3. A checkpoint cannot undo a later renewal. If "10 s left" stayed stored after a renewal, the next primary
-//     would cut the lease short. So [Lessor.Renew] waits for a checkpoint in flight, and has its caller clear it.
+//     would cut the lease short. So [Lessor.Renew] waits for any checkpoint in flight, and then has its caller
+//     clear the stored time.
 //  4. Leases expire only on the primary.
 //
 // # Time

@@ -13,8 +13,9 @@ type Remaining struct{ ID, Seconds int64 }
 //
 //  1. If reset is true, clear the lease's stored remaining time, by applying a checkpoint of 0. Otherwise the next
 //     primary would use that time instead of the full TTL.
-//  2. Confirm that this member still leads the core group, so that no other member had taken over the leases. The
-//     checkpoint of step 1 proves this. So does a round of heartbeats that begins after Renew returns.
+//  2. Confirm that this member still leads the core group. Otherwise a new primary's countdown may have begun before
+//     the renewal. The checkpoint of step 1 is such a confirmation. So is a round of heartbeats that begins after Renew
+//     returns.
 //
 // An overdue lease can be renewed until [Lessor.Expired] returns it. After that, Renew waits for the revocation, and
 // returns ErrNotFound. If this member is demoted first, the lease may survive, so Renew returns ErrNotPrimary.

@@ -109,10 +109,10 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return errBootstrapped(m)
 		}
 	}
-	// The peer that answered is not in the cluster that our flags describe: it has another cluster ID, or does not list
-	// us. Perhaps the operator meant us to join the peer's cluster, and forgot --initial-cluster-state=existing.
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
+		// The peer that answered is not in the cluster that our flags describe. Perhaps the operator meant us to join
+		// the peer's cluster, and forgot --initial-cluster-state=existing.
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
 			return err
 		}

@@ -135,8 +135,8 @@ func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	// A lagging group shows in two ways: the compacted revision has not been reached, or the group still has keys of a
-	// revoked lease.
+	// There are two signs of a lagging group: the current revision is below the compacted revision, or the group still
+	// has keys of a revoked lease.
 	lagged := m.compactions.decided.Load() > m.backend.line.Present()
 	for _, r := range m.backend.replicas[1:] {
 		err := r.store.AttachedLeases(func(id int64) error {

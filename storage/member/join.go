@@ -81,7 +81,7 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout limits how long askFirst waits for answers. On slow networks it waits longer: two dial timeouts.
+// joinTimeout limits how long askFirst waits for answers. askFirst uses twice the dial timeout if that is longer.
 const joinTimeout = 5 * time.Second
 
 // join asks a cluster for this member's identity. The cluster must have added the member.
