@@ -28,10 +28,10 @@ import (
 // newFind returns the "find" command.
 func newFind(environ []string) *cobra.Command {
 	cmd := newSubcommand("find [QUERY]...", "Find objects by kind, namespace, name, label or text")
-	cmd.Long = `Lists the current objects that match all parts of hr query, as the console's search field does.
+	cmd.Long = `Lists the current objects that match all parts of a query, as the console's search field does.
 
-    pebbledash find nginx:1.27                  # text in hr name or hr value, in upper or lower case
-    pebbledash find '"LOG_LEVEL=debug"'         # double quotes make hr phrase, and never hr label
+    pebbledash find nginx:1.27                  # text in a name or a value, in upper or lower case
+    pebbledash find '"LOG_LEVEL=debug"'         # double quotes make a phrase, and never a label
     pebbledash find kind:deploy,sts app=web     # resources and labels
     pebbledash find name:web -n shop
     pebbledash find deployments/web             # short for kind:deployments name:web

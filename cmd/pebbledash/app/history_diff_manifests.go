@@ -180,7 +180,7 @@ func diffLine(line string, coloured bool) string {
 // newHistoryManifests returns the "history manifests" command.
 func newHistoryManifests(environ []string) *cobra.Command {
 	cmd := newSubcommand("manifests [RESOURCE|OBJECT]...", "Print objects as they were at a moment, as manifests for kubectl apply")
-	cmd.Long = `Prints objects as they were at hr given time, ordered so that kubectl can apply them. Fields that the
+	cmd.Long = `Prints objects as they were at a given time, ordered so that kubectl can apply them. Fields that the
 server sets are omitted. Objects that controllers create are omitted too, unless you name them.
 To undo an accident, use "history apply", which runs many more checks.
 
