@@ -106,8 +106,8 @@ func (b *backupSender) sendAll() error {
 		last := -1
 		for _, w := range wanted.Wanted {
 			if uint64(w) >= uint64(announced) || int(w) <= last {
-				return status.Errorf(codes.InvalidArgument, "pebbledash: requested backup file index %d "+
-					"is out of range or out of order (file count: %d, previous index: %d)",
+				return status.Errorf(codes.InvalidArgument, "pebbledash: the client requested backup file %d, "+
+					"which is out of range or out of order (file count: %d, previous index: %d)",
 					w, announced, last)
 			}
 			last = int(w)

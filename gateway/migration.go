@@ -112,7 +112,8 @@ func migratingError(store Store) error {
 		return toGRPC(evaluate.ErrMirroring)
 	}
 	return status.Errorf(codes.FailedPrecondition,
-		"pebbledash: a migration from %s (cluster %s) is running, and other writes are refused: end it with pebbledash migrate finish, or cancel it with pebbledash migrate abort",
+		"pebbledash: a migration from %s (cluster %s) is running; client writes are refused until you run "+
+			`"pebbledash migrate finish" or "pebbledash migrate abort"`,
 		m.running.Name, member.FormatID(m.running.ClusterID))
 }
 

@@ -68,7 +68,7 @@ func (a *About) Write(w io.Writer) error {
 func Versions(ctx context.Context, binary string) (string, error) {
 	text, err := exec.CommandContext(ctx, binary, "--version").Output()
 	if err != nil {
-		return "", fmt.Errorf("%s --version: %w", binary, err)
+		return "", fmt.Errorf("cannot run %s --version: %w", binary, err)
 	}
 	return versions(string(text)), nil
 }

@@ -117,7 +117,7 @@ func (s *Server) call(ctx context.Context, method, path, body string, out io.Wri
 	defer resp.Body.Close()
 	if resp.StatusCode >= http.StatusMultipleChoices {
 		reason, _ := io.ReadAll(resp.Body)
-		return fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, reason)
+		return fmt.Errorf("%s %s returned status %s: %s", method, path, resp.Status, reason)
 	}
 	_, err = io.Copy(out, resp.Body)
 	return err

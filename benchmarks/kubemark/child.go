@@ -56,7 +56,8 @@ func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 func (c *child) alive() error {
 	select {
 	case <-c.gone:
-		return fmt.Errorf("%s exited unexpectedly (%v); its log ends:\n%s", c.name, c.cmd.ProcessState, process.LogTail(c.log()))
+		return fmt.Errorf("%s exited unexpectedly (%v); last log lines:\n%s",
+			c.name, c.cmd.ProcessState, process.LogTail(c.log()))
 	default:
 		return nil
 	}
@@ -73,7 +74,7 @@ func (c *child) stop() error {
 	select {
 	case <-c.gone:
 	case <-timer.C:
-		err = errors.Join(err, fmt.Errorf("%s is still running %v after SIGTERM", c.name, stopGrace), c.kill())
+		err = errors.Join(err, fmt.Errorf("%s did not exit within %v of SIGTERM", c.name, stopGrace), c.kill())
 	}
 	if errors.Is(err, os.ErrProcessDone) {
 		return nil
@@ -103,7 +104,8 @@ func (c *child) wait(ctx context.Context, timeout time.Duration, isReady func(co
 			return err
 		}
 		if !pause(ctx, 100*time.Millisecond) {
-			return fmt.Errorf("%s is not ready: %w; its log ends:\n%s", c.name, context.Cause(ctx), process.LogTail(c.log()))
+			return fmt.Errorf("%s is not ready: %w; last log lines:\n%s",
+				c.name, context.Cause(ctx), process.LogTail(c.log()))
 		}
 	}
 	return nil

@@ -178,7 +178,7 @@ func run(p *plan) (err error) {
 			})
 			progress.done()
 			if err != nil {
-				return fmt.Errorf("the benchmark of %s failed in turn number %d: %w", store, n+1, err)
+				return fmt.Errorf("the benchmark of %s failed (turn %d): %w", store, n+1, err)
 			}
 			results[store] = append(results[store], r)
 			if !p.keep {

@@ -79,7 +79,7 @@ func (s *Server) run(ctx context.Context) error {
 		return errors.Join(err, log.Close())
 	}
 	if err := s.waitReady(ctx); err != nil {
-		err = fmt.Errorf("%s does not respond: %w; its log ends:\n%s", s.binary, err, LogTail(s.log.Name()))
+		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log.Name()))
 		return errors.Join(err, s.Kill())
 	}
 	s.Started = time.Since(begin)
@@ -196,7 +196,8 @@ func (s *Server) Stop() error {
 	default:
 	}
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return errors.Join(fmt.Errorf("the server exited unexpectedly: %w; its log ends:\n%s", err, LogTail(s.log.Name())), s.log.Close())
+		return errors.Join(fmt.Errorf("the server exited unexpectedly: %w; last log lines:\n%s",
+			err, LogTail(s.log.Name())), s.log.Close())
 	}
 	timer := time.NewTimer(stopTimeout)
 	defer timer.Stop()
@@ -204,7 +205,8 @@ func (s *Server) Stop() error {
 	case <-s.exited:
 		return s.log.Close()
 	case <-timer.C:
-		return errors.Join(fmt.Errorf("process %d is still running %v after SIGTERM", s.cmd.Process.Pid, stopTimeout), s.Kill())
+		return errors.Join(fmt.Errorf("process %d did not exit within %v of SIGTERM",
+			s.cmd.Process.Pid, stopTimeout), s.Kill())
 	}
 }
 

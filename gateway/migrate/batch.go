@@ -34,7 +34,7 @@ const (
 )
 
 // errTooLarge means that a revision does not fit into one batch. It cannot be split, because a revision is atomic.
-var errTooLarge = errors.New("the revision changes too much data to be migrated")
+var errTooLarge = errors.New("the revision is too large to migrate")
 
 // sentBatch describes a batch in flight.
 type sentBatch struct {

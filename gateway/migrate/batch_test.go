@@ -163,7 +163,7 @@ func TestTooLargeRevision(t *testing.T) {
 		stream.isClosed = isClosed
 		require.NoError(t, b.startRevision(t.Context(), 3))
 		err := b.drain(t.Context())
-		require.ErrorContains(t, err, "source revision 3: the revision changes too much data")
+		require.ErrorContains(t, err, "source revision 3: the revision is too large to migrate")
 		require.ErrorContains(t, err, "compact the source at revision 103 or later")
 		require.False(t, isTransient(err))
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// ErrSourceWritten means that a client has written to the source while the clusters were being compared.
-var ErrSourceWritten = errors.New("the source is still receiving writes: stop its writers, and run \"pebbledash migrate finish\" again")
+// ErrSourceWritten means that a client has, or may have, written to the source while the clusters were being compared.
+var ErrSourceWritten = errors.New("clients may still be writing to the source: stop them, and run \"pebbledash migrate finish\" again")
 
 // FinishResult describes a migration that Finish has completed.
 type FinishResult struct {

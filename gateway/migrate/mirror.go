@@ -334,7 +334,7 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	case lost > 0:
-		return fmt.Errorf("%w, but the source was written to after revision %d; "+
+		return fmt.Errorf("%w, but clients wrote to the source after revision %d; "+
 			"the destination is missing %d revision(s)",
 			ErrFinished, st.FinishedRevision, lost)
 	}

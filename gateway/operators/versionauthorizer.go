@@ -62,8 +62,8 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	if by, ok := who.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
-				errors.New("authentication is disabled, so objects can be read only through localhost; to allow other addresses, "+
-					"enable authentication or require client certificates"))
+				errors.New("unauthenticated clients can read objects only through localhost; "+
+					"to allow other addresses, enable authentication or require client certificates"))
 		}
 		allowed = allowed || by.MayRead(named.keys(a.prefix))
 		visible = func(key []byte) (bool, error) {

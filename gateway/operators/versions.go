@@ -219,7 +219,8 @@ func (q *query) parse(options *internalversion.ListOptions, now time.Time) error
 		}
 	}
 	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
-		return errors.New("the objectName selector requires a resource selector, and must not contain a slash")
+		return errors.New(`the field selector "objectName" requires the field selector "resource", ` +
+			"and must not contain a slash")
 	}
 	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
 		return errors.New("cannot list a cluster-scoped resource in a namespace; use --all-namespaces")

@@ -71,8 +71,8 @@ func cutTerm(text string) (term, rest string, err error) {
 	}
 	quoted, err := strconv.QuotedPrefix(text)
 	if err != nil {
-		return "", "", errors.New("a quoted search term is malformed: end it with a double quote, " +
-			"and put a backslash before each double quote or backslash inside it")
+		return "", "", errors.New("a quoted search term is malformed: check the closing quote; " +
+			`between the quotes, write \" for a double quote and \\ for a backslash`)
 	}
 	term, err = strconv.Unquote(quoted)
 	return term, text[len(quoted):], err

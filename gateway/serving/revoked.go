@@ -34,7 +34,7 @@ func loadRevoked(file string, onChange func()) (*crlFile, error) {
 func (f *crlFile) load() error {
 	content, err := os.ReadFile(f.file)
 	if err != nil {
-		return fmt.Errorf("cannot load revoked certificates: %w", err)
+		return fmt.Errorf("cannot load the certificate revocation list: %w", err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -43,7 +43,7 @@ func (f *crlFile) load() error {
 	}
 	serials, err := parseRevoked(content)
 	if err = errors.Join(pemfile.Check(content), err); err != nil {
-		return fmt.Errorf("cannot load revoked certificates from %s: %w", f.file, err)
+		return fmt.Errorf("cannot load the certificate revocation list from %s: %w", f.file, err)
 	}
 	if f.serials != nil {
 		f.onChange()

@@ -238,7 +238,7 @@ func (t *TLS) check(ctx context.Context) {
 			problem = err.Error()
 		}
 		if problem != "" && problem != s.lastError {
-			t.logger.Error("cannot load changed certificates, still using the old ones", "file", s.file, "error", problem)
+			t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
 		}
 		s.lastError = problem
 	}

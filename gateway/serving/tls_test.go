@@ -432,15 +432,15 @@ func TestFilesThatCannotBeLoaded(t *testing.T) {
 	f.write(t, "locked", []byte("-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n"))
 	good := TLSConfig{CertFile: f.path("server.crt"), KeyFile: f.path("server.key")}
 	for want, change := range map[string]func(*TLSConfig){
-		"cannot load certificate":          func(c *TLSConfig) { c.CertFile = f.path("empty") },
-		"private key does not match":       func(c *TLSConfig) { c.KeyFile = f.path("other.key") },
-		"the private key is encrypted":     func(c *TLSConfig) { c.KeyFile = f.path("locked") },
-		"begins with a byte order mark":    func(c *TLSConfig) { c.TrustedCAFile = f.path("marked") },
-		"none.crt":                         func(c *TLSConfig) { c.CertFile = f.path("none.crt") },
-		"cannot load trusted CA":           func(c *TLSConfig) { c.TrustedCAFile = f.path("empty") },
-		"none.ca":                          func(c *TLSConfig) { c.TrustedCAFile = f.path("none.ca") },
-		"cannot load revoked certificates": func(c *TLSConfig) { c.CRLFile = f.path("empty") },
-		"none.key":                         func(c *TLSConfig) { c.DialCertFile, c.DialKeyFile = f.path("other.crt"), f.path("none.key") },
+		"cannot load certificate":         func(c *TLSConfig) { c.CertFile = f.path("empty") },
+		"private key does not match":      func(c *TLSConfig) { c.KeyFile = f.path("other.key") },
+		"the private key is encrypted":    func(c *TLSConfig) { c.KeyFile = f.path("locked") },
+		"begins with a byte order mark":   func(c *TLSConfig) { c.TrustedCAFile = f.path("marked") },
+		"none.crt":                        func(c *TLSConfig) { c.CertFile = f.path("none.crt") },
+		"cannot load trusted CA":          func(c *TLSConfig) { c.TrustedCAFile = f.path("empty") },
+		"none.ca":                         func(c *TLSConfig) { c.TrustedCAFile = f.path("none.ca") },
+		"the certificate revocation list": func(c *TLSConfig) { c.CRLFile = f.path("empty") },
+		"none.key":                        func(c *TLSConfig) { c.DialCertFile, c.DialKeyFile = f.path("other.crt"), f.path("none.key") },
 	} {
 		cfg := good
 		change(&cfg)

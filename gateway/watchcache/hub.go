@@ -328,7 +328,7 @@ func (h *Hub) preload() {
 }
 
 // errEventsTooLarge aborts a read from the store when the events read so far are too large to cache.
-var errEventsTooLarge = errors.New("watchcache: the events read from the store are too large to cache")
+var errEventsTooLarge = errors.New("watchcache: the stored events are too large to cache")
 
 // readChanges returns the events of the revisions [from, to] from the store, and their total size. It fails with
 // errEventsTooLarge if the size exceeds maxBytes.

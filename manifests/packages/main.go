@@ -186,7 +186,7 @@ func (r *release) document(p *program) error {
 	p.completions = map[string][]byte{}
 	for _, shell := range []string{"bash", "fish", "zsh"} {
 		if p.completions[shell], err = exec.Command(p.binary, "completion", shell).Output(); err != nil {
-			return fmt.Errorf("pebbledash completion %s: %w", shell, err)
+			return fmt.Errorf("cannot generate the %s completion script: %w", shell, err)
 		}
 	}
 	return nil

@@ -96,14 +96,14 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	var err error
 	if ttl := options["ttl"]; ttl != "" {
 		if j.ttl, err = time.ParseDuration(ttl); err != nil {
-			return nil, fmt.Errorf("%w: ttl: %w", errOptions, err)
+			return nil, fmt.Errorf("%w: cannot parse the ttl option: %w", errOptions, err)
 		}
 	}
 	var pem struct{ public, private []byte }
 	for name, to := range map[string]*[]byte{"pub-key": &pem.public, "priv-key": &pem.private} {
 		if file := options[name]; file != "" {
 			if *to, err = c.ReadFile(file); err != nil {
-				return nil, fmt.Errorf("%w: %s: %w", errOptions, name, err)
+				return nil, fmt.Errorf("%w: cannot read the %s file: %w", errOptions, name, err)
 			}
 		}
 	}

@@ -298,7 +298,7 @@ func (c *Creation) assignID(ctx context.Context, m *Manifest) error {
 	last, err := time.Parse(idLayout, m.BasedOn)
 	if err != nil {
 		return fmt.Errorf("cannot choose an ID for the new backup: the last backup ID in repository %s is not a "+
-			"timestamp: %q; if that backup's manifest was renamed, restore its original name", c, m.BasedOn)
+			"timestamp: %q; if that backup's manifest was renamed, undo the rename", c, m.BasedOn)
 	}
 	step := time.Millisecond
 	if c.store.LocksExpire() {

@@ -20,7 +20,7 @@ func ParseKey(in io.Reader) (*Key, error) {
 	identities, err := age.ParseIdentities(in)
 	if err != nil {
 		// Drop the library's error, because it may quote the secret key.
-		return nil, errors.New("the file does not contain a valid age encryption key; create one with \"pebbledash " +
+		return nil, errors.New("the file does not contain a valid encryption key; create one with \"pebbledash " +
 			"backup keygen\" or age-keygen")
 	}
 	switch first := identities[0].(type) {
@@ -29,7 +29,7 @@ func ParseKey(in io.Reader) (*Key, error) {
 	case *age.HybridIdentity:
 		return &Key{identities, first.Recipient()}, nil
 	default:
-		return nil, fmt.Errorf("the key file contains an age identity of unsupported type %T", first)
+		return nil, fmt.Errorf("the key file contains an encryption key of unsupported type %T", first)
 	}
 }
 

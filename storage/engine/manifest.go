@@ -144,7 +144,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	case tagComparer:
 		name := r.string()
 		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
-			return fmt.Errorf("%w: the record names a different key comparer than an earlier one", errUnknownManifest)
+			return fmt.Errorf("%w: two records name different key comparers", errUnknownManifest)
 		}
 		l.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
@@ -312,7 +312,7 @@ func (r *fieldReader) tableFields(t *tableField) error {
 				r.number()
 			}
 		default:
-			return fmt.Errorf("%w: unknown table field tag %d", errUnknownManifest, tag)
+			return fmt.Errorf("%w: unknown tag %d in the metadata of an sstable", errUnknownManifest, tag)
 		}
 	}
 	return nil

@@ -62,11 +62,11 @@ const maxMirrorSub = 1<<32 - 2
 // Check returns an error if m is invalid regardless of the state.
 func (m *Mirror) Check() error {
 	if m.After < mvcc.FirstRevision {
-		return fmt.Errorf("evaluate: mirror request has the invalid base revision %d", m.After)
+		return fmt.Errorf("evaluate: the migration request has the invalid base revision %d", m.After)
 	}
 	for _, g := range m.Grants {
 		if g.ID == 0 || g.TTL <= 0 || g.TTL > lease.MaxTTL {
-			return fmt.Errorf("evaluate: mirrored lease has an invalid ID or TTL (ID %x, TTL %d s)", g.ID, g.TTL)
+			return fmt.Errorf("evaluate: a migrated lease has an invalid ID or TTL (ID %x, TTL %d s)", g.ID, g.TTL)
 		}
 	}
 	last := m.After

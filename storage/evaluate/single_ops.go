@@ -399,13 +399,13 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 }
 
 // ErrRecordsChanged means that the table has changed since the writer read it. The writer should read it again.
-var ErrRecordsChanged = errors.New("evaluate: an internal table (such as users or alarms) was modified concurrently")
+var ErrRecordsChanged = errors.New("evaluate: cluster data (such as users or alarms) was modified concurrently")
 
 func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]
 	if !ok {
 		if r.s.recordsVersion == nil {
-			return errors.New("evaluate: a multi-group request cannot change internal tables such as users or alarms")
+			return errors.New("evaluate: a multi-group request cannot change cluster data such as users or alarms")
 		}
 		var err error
 		if version.version, err = r.s.recordsVersion(c.Table); err != nil {

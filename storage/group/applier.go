@@ -165,7 +165,7 @@ const maxBatchBytes = 16 << 20
 // applied. If it applies all entries, it also passes the given response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
-		return 0, fmt.Errorf("cannot apply entry %d out of order: the last applied entry is %d", first, before)
+		return 0, fmt.Errorf("entry %d is out of order: the last applied entry is %d", first, before)
 	}
 	batch := a.g.cfg.Store.NewBatch()
 	a.entries = a.entries[:0]
@@ -270,7 +270,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 			batch.SetEpochPosition(e.epoch, 0)
 			note.fence, note.completed = e.epoch, completed
 			if err := batch.Unstage(); err != nil {
-				return fmt.Errorf("entry %d: %w", index, err)
+				return fmt.Errorf("cannot apply fence entry %d: %w", index, err)
 			}
 		}
 		return batch.Add(index, term, nil)
@@ -284,7 +284,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 		applied.piece = e.id
 		whole, ok, err := addPiece(batch, e)
 		if err != nil {
-			return fmt.Errorf("entry %d: %w", index, err)
+			return fmt.Errorf("cannot store the piece in entry %d: %w", index, err)
 		}
 		if !ok {
 			a.entries = append(a.entries, applied)

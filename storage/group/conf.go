@@ -119,7 +119,7 @@ func decodeConf(e *raftpb.Entry) (cc *raftpb.ConfChange, guard confGuard, row []
 		guard, row, err = splitGuard(cc.GetContext())
 	}
 	if err != nil {
-		return nil, guard, nil, fmt.Errorf("entry %d: %w", e.GetIndex(), err)
+		return nil, guard, nil, fmt.Errorf("cannot decode the membership change in entry %d: %w", e.GetIndex(), err)
 	}
 	return cc, guard, row, nil
 }
@@ -139,7 +139,8 @@ func (r Replicas) digest() uint64 {
 // same change to raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
-		return fmt.Errorf("entry %d: unknown kind of configuration change; a newer version may have written it", e.GetIndex())
+		return fmt.Errorf("entry %d: unknown kind of configuration change; "+
+			"a newer Pebbledash may have written the entry", e.GetIndex())
 	}
 	cc, guard, row, err := decodeConf(e)
 	if err != nil {
@@ -179,7 +180,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	}
 	stored, err := proto.Marshal(conf)
 	if err != nil {
-		return fmt.Errorf("entry %d: %w", e.GetIndex(), err)
+		return fmt.Errorf("cannot encode the membership after entry %d: %w", e.GetIndex(), err)
 	}
 	return batch.SetConfState(stored)
 }

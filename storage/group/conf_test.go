@@ -198,7 +198,7 @@ func TestUnreadableConfChange(t *testing.T) {
 		}, "the raft entry is too short"},
 		"a joint change": {&raftpb.ConfChangeV2{Changes: []*raftpb.ConfChangeSingle{{
 			Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: proto.Uint64(2),
-		}}}, "a newer version may have written it"},
+		}}}, "a newer Pebbledash may have written the entry"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := startReplica(t, engine.NewMem())

@@ -227,7 +227,8 @@ func decodeEntry(data []byte) (entry, error) {
 	}
 	e.kind = Kind(data[1])
 	if data[0] != entryFormat || e.kind < KindEffects || e.kind > KindEnd {
-		return e, fmt.Errorf("unknown entry format %d or kind %d; a newer version may have written it", data[0], data[1])
+		return e, fmt.Errorf("unknown entry format %d or kind %d; a newer Pebbledash may have written the entry",
+			data[0], data[1])
 	}
 	data = data[2:]
 	var length uint64

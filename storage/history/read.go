@@ -100,7 +100,7 @@ func (st *Store) ShortestRetention() time.Duration {
 
 // ErrNextSlot can be returned by Read's callback to skip the remaining versions of the current time slot (see
 // slotSpan).
-var ErrNextSlot = errors.New("history: skip the remaining versions of this ten-minute period")
+var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-minute period")
 
 // Read calls fn for each version in span that was replaced in the period [from, to]. fn must not retain its argument.
 //

@@ -348,7 +348,8 @@ func TestDamage(t *testing.T) {
 		},
 		{
 			name: "cut record", want: []string{
-				`leases: key "/registry/leases/l" at revision 4: mvcc: malformed key version of 1 bytes at revision 4`,
+				`leases: key "/registry/leases/l" at revision 4: ` +
+					`mvcc: malformed key-value record (1 bytes) at revision 4`,
 				`leases: cannot read key "/registry/leases/l", which is attached to lease`,
 				`leases: the stored versions total`,
 			},

@@ -97,8 +97,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 			g.unconfirmed.Store(false)
 			return nil
 		}
-		return errors.New("this member has an empty raft log, and is waiting for more peers to confirm " +
-			"that it is new and has not lost its data")
+		return errors.New("the raft log is empty; waiting for more peers to confirm " +
+			"that this member is new, to rule out data loss")
 	case g.unconfirmed.Load():
 		// The peer remembers that we have served clients, yet our raft log is empty. So we have lost our data.
 		//

@@ -28,7 +28,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		if err == nil && !cfg.PresumedCluster && !known.Joined && initial.ID != known.ClusterID {
 			cfg.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
-				"remedy", "if the first start had wrong flags and this member has never served clients, stop it and delete its data directory")
+				"remedy", "to apply the flag, stop this member and delete its data directory; "+
+					"do so only if the member has never served clients")
 		}
 		// As in etcd, later starts ignore the bootstrap flags. Only the routes (the mapping of keys to groups) must
 		// match the data directory.

@@ -839,7 +839,8 @@ func TestRoutesAreChecked(t *testing.T) {
 func TestJoinIsRefused(t *testing.T) {
 	c := newCluster(t, 1, nil)
 	added := c.add(true)
-	added.refused("the cluster has no member with the peer URLs [" + added.url + "]: add it first (etcdctl member add b --peer-urls=...)")
+	added.refused("the cluster has no member with the peer URLs [" + added.url +
+		"]: add this member first (etcdctl member add b --peer-urls=...)")
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{added.url}, true)
 	require.NoError(t, err)
 	stranger := c.add(true)

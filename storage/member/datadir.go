@@ -316,8 +316,8 @@ func (d *DataDir) check(want Identity) error {
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q): set the flags to the stored values; to change the values, create a new "+
-			"cluster, for example with \"pebbledash snapshot restore\"",
+			"%q; flags: %q): set the flags to the stored values; other values require a new cluster, "+
+			"which you can create with \"pebbledash snapshot restore\"",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil
@@ -392,7 +392,10 @@ func (d *DataDir) inspectNew(names []string) error {
 		}
 		for _, name := range data {
 			if name != lostAndFound && !strings.HasPrefix(name, ".") {
-				return fmt.Errorf("%s is the data directory of an etcd member (it has member/%s/%s), which Pebbledash cannot open: set --data-dir to an empty directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
+				return fmt.Errorf("%s is the data directory of an etcd member (found member/%s/%s); "+
+					"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, "+
+					"and restore the data from a snapshot of the etcd member "+
+					"(etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
 			}
 		}
 	}

@@ -165,7 +165,8 @@ func TestDataDirRoutes(t *testing.T) {
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
 		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"): `+
-		`set the flags to the stored values; to change the values, create a new cluster, for example with "pebbledash snapshot restore"`)
+		`set the flags to the stored values; other values require a new cluster, `+
+		`which you can create with "pebbledash snapshot restore"`)
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that
@@ -198,11 +199,14 @@ func TestDataDirRefuses(t *testing.T) {
 		files      map[string]string
 	}{
 		{
-			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (it has member/snap/db), which Pebbledash cannot open: set --data-dir to an empty directory, and restore the data from a snapshot of the etcd member (etcdctl snapshot save, pebbledash snapshot restore)",
+			"etcd", "/var/lib/pebbledash is the data directory of an etcd member (found member/snap/db); " +
+				"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, " +
+				"and restore the data from a snapshot of the etcd member " +
+				"(etcdctl snapshot save, pebbledash snapshot restore)",
 			map[string]string{"member/snap/db": "x"},
 		},
-		{"etcd's WAL", "it has member/wal", map[string]string{"member/wal/0.tmp": ""}},
-		{"etcd's WAL beside others' files", "it has member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
+		{"etcd's WAL", "found member/wal", map[string]string{"member/wal/0.tmp": ""}},
+		{"etcd's WAL beside others' files", "found member/wal/0-0.wal", map[string]string{"config": "x", "member/wal/0-0.wal": ""}},
 		{
 			"a log without VERSION", "cannot open data directory /var/lib/pebbledash: the VERSION file is missing, but log/ contains data (000002.log); if you no longer need the data, empty the data directory",
 			map[string]string{"log/000002.log": "", "VERSION.tmp": testVersion},
@@ -301,7 +305,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`cannot parse the key-to-group assignment "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
-		{"this member joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
+		{"a member that joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters = nil }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.ClusterID = "1" }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].ID = "1" }},

@@ -76,8 +76,9 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 			return err
 		}
 	}
-	be.cfg.Logger.Warn("this member is now the only member of its cluster; remove --force-new-cluster before the next " +
-		"start; before you start any former member, delete its data directory and add it to the cluster again")
+	be.cfg.Logger.Warn("this member is now the only member of its cluster; " +
+		"remove --force-new-cluster before the next start; do not start a former member " +
+		"until you have deleted its data directory and added that member to the cluster again")
 	return nil
 }
 
@@ -161,6 +162,6 @@ func (m *Member) warnIfGroupLagged() error {
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent " +
 	"with each other; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
-var errNotSole = errors.New("cannot use --force-new-cluster: this member is not a full member of its cluster " +
-	"(it was removed, or was still joining or leaving); " +
+var errNotSole = errors.New("cannot use --force-new-cluster: this member was removed from the cluster, " +
+	"or was still joining or leaving; " +
 	"use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

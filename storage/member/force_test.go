@@ -104,7 +104,7 @@ func TestForceNewClusterIsRefused(t *testing.T) {
 	require.NoError(t, err)
 	c.stopped(gone)
 	force = gone.name
-	gone.refused("cannot use --force-new-cluster: this member is not a full member of its cluster")
+	gone.refused("cannot use --force-new-cluster: this member was removed from the cluster")
 }
 
 // --force-new-cluster refuses an empty data directory, so that the member does not serve an empty store.

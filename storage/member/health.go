@@ -111,7 +111,7 @@ func (hl *health) diskProblem() error {
 	case err != nil:
 		return fmt.Errorf("cannot determine the free disk space: %w", err)
 	case known && left < minFreeBytes:
-		return fmt.Errorf("the file system is full: %d MiB of %d MiB are left", left>>20, total>>20)
+		return fmt.Errorf("the file system is almost full: %d MiB of %d MiB are left", left>>20, total>>20)
 	}
 	return nil
 }

@@ -64,7 +64,8 @@ func testChecks(t *testing.T, routes *route.Table) {
 	require.Equal(t, want, strings.Join(names, " "))
 	require.Empty(t, problems(t, m))
 	disk.left.Store(60 << 20)
-	require.Equal(t, map[string]string{"disk": "the file system is full: 60 MiB of 1024 MiB are left"}, problems(t, m))
+	require.Equal(t, map[string]string{"disk": "the file system is almost full: 60 MiB of 1024 MiB are left"},
+		problems(t, m))
 }
 
 // jumpingClock is a clock that runs ahead of real time by an adjustable number of nanoseconds. Its timers use

@@ -44,7 +44,7 @@ func (id Identity) check() error {
 	}
 	if id.Joined {
 		if len(id.Voters) > 0 {
-			return errors.New("unexpected list of initial members: this member joined an existing cluster")
+			return errors.New("a member that joined an existing cluster must not have a list of initial members")
 		}
 		return nil
 	}

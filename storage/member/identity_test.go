@@ -137,12 +137,12 @@ func TestCheckAdvertised(t *testing.T) {
 		{
 			"more in the cluster", "m1=http://a:1,m1=http://b:1",
 			[]string{"http://a:1"},
-			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (URL count for this member: 2 in --initial-cluster, 1 in --initial-advertise-peer-urls)`,
+			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the flags list different numbers of URLs for this member: 2 in --initial-cluster, 1 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"more advertised", "m1=http://a:1",
 			[]string{"http://a:1", "http://b:1"},
-			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (URL count for this member: 1 in --initial-cluster, 2 in --initial-advertise-peer-urls)`,
+			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the flags list different numbers of URLs for this member: 1 in --initial-cluster, 2 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"another scheme", "m1=https://m1.example:2380",

@@ -153,8 +153,8 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 // sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
 func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
-		return fmt.Errorf("URL count for this member: %d in --initial-cluster, %d in --initial-advertise-peer-urls",
-			len(a), len(b))
+		return fmt.Errorf("the flags list different numbers of URLs for this member: "+
+			"%d in --initial-cluster, %d in --initial-advertise-peer-urls", len(a), len(b))
 	}
 	plain := func(u *url.URL) (string, error) { return normalizeHost(u.Host), nil }
 	if checkSameURLs(a, b, plain) == nil {

@@ -115,7 +115,8 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		}
 	}
 	if me == nil {
-		return Identity{}, joinResponse{}, fmt.Errorf("the cluster has no member with the peer URLs %v: add it first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
+		return Identity{}, joinResponse{}, fmt.Errorf("the cluster has no member with the peer URLs %v: "+
+			"add this member first (etcdctl member add %s --peer-urls=...)", self.PeerURLs, cfg.Name)
 	}
 	if hasServed(*me) {
 		return Identity{}, joinResponse{}, errBootstrapped(*me)

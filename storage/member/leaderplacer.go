@@ -176,7 +176,7 @@ func (p *leaderPlacer) checkSequencer() {
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
 		p.cfg.Logger.Warn("transferring leadership of the core group: "+
-			"this member did not become ready to act as the sequencer in time", "to", FormatID(to))
+			"timed out waiting for this member to become the sequencer", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}
 }

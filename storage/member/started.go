@@ -43,7 +43,7 @@ func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if id, _ := d.Identity(); err != nil || hasLog || id.Joined || max(applied.Revision, mvcc.FirstRevision) >= o.Revision {
 		return err
 	}
-	return fmt.Errorf("data directory %s has lost its restored data (source: %s; expected in %s): "+
+	return fmt.Errorf("data directory %s was restored from %s, but the restored data is missing from %s: "+
 		"check that all volumes are mounted, or restore again", d.dir, o, d.StateDir())
 }
 

@@ -49,7 +49,7 @@ func TestRestoredStateIsGone(t *testing.T) {
 	_, err := member.Restore(t.Context(), cfg)
 	require.NoError(t, err)
 	require.NoError(t, errors.Join(n.fs.RemoveAll("data/state"), n.fs.MkdirAll("data/state", 0o700)))
-	n.refused("has lost its restored data")
+	n.refused("but the restored data is missing")
 }
 
 // All members stop, and a minority of them lose their data. The emptied members restart first, while no other

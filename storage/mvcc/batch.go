@@ -429,7 +429,7 @@ func (b *Batch) Commit() (Outcome, error) {
 		err = s.commitRows(b.pb)
 	}
 	if err != nil {
-		return Outcome{}, fmt.Errorf("mvcc: cannot write applied entries to the database: %w", err)
+		return Outcome{}, fmt.Errorf("mvcc: cannot write the effects of raft entries to the database: %w", err)
 	}
 	s.bytes.Add(b.next.Written - s.applied.Written)
 	s.applied = b.next

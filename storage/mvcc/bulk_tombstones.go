@@ -167,8 +167,8 @@ func (k *bulkKeys) close() error {
 
 // ErrBulkDiffers means that this replica has diverged. The keys that it found for a [BulkDelete] differ in number or
 // total size from what the raft log entry records. The deletion is completed anyway.
-var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found a different number or " +
-	"total size of keys than its raft log entry specifies")
+var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found keys " +
+	"whose count or total size does not match the raft log entry")
 
 // WriteTombstones writes up to n tombstones for keys that a [BulkDelete] has deleted. It reports whether more
 // tombstones remain to be written. Any goroutine may call it. It blocks [Batch.Commit] while it writes.

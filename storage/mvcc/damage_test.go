@@ -72,7 +72,7 @@ func TestDamagedRows(t *testing.T) {
 		{
 			"a record cut short", rawVersion("a", 3, 0),
 			[]byte{2, 2},
-			"mvcc: malformed key version of 2 bytes at revision 3",
+			"mvcc: malformed key-value record (2 bytes) at revision 3",
 			map[string]func(*mvcc.Store) error{"get": get, "head": head, "scan": scan, "changes": changes, "hash": hash},
 		},
 		{

@@ -210,7 +210,8 @@ func (r *effectReader) kind() (effectKind, error) {
 	k := effectKind(r.buf[0])
 	r.buf = r.buf[1:]
 	if k < effectRevision || k > effectTime {
-		return 0, fmt.Errorf("mvcc: a change has the unknown kind %d; a newer version may have written it", k)
+		return 0, fmt.Errorf("mvcc: a change has the unknown kind %d; a newer Pebbledash may have written the change",
+			k)
 	}
 	return k, nil
 }

@@ -319,7 +319,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// flushed in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
-			return fmt.Errorf("mvcc: applied the snapshot, but cannot save this member's last fully applied revision: %w", err)
+			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
 		}
 	}
 	return s.reload()
@@ -400,10 +400,10 @@ func (g GroupID) checkKey(key []byte) error {
 		}
 	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
 		if key[len(key)-1] != 0 {
-			return fmt.Errorf("row %x has a revision suffix, but its table is not versioned", key)
+			return fmt.Errorf("row %x has an unexpected revision suffix", key)
 		}
 	default:
-		return fmt.Errorf("row %x belongs to an unknown table; the sender might be running a newer version", key)
+		return fmt.Errorf("row %x has an unknown key prefix; the sender might be running a newer version", key)
 	}
 	return nil
 }

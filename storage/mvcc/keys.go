@@ -199,7 +199,7 @@ func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	for _, field := range []*int64{&h.Create, &h.Version, &h.Lease} {
 		v, n := binary.Uvarint(value)
 		if n <= 0 {
-			return Head{}, nil, fmt.Errorf("mvcc: malformed key version of %d bytes at revision %d", len(rec), mod)
+			return Head{}, nil, fmt.Errorf("mvcc: malformed key-value record (%d bytes) at revision %d", len(rec), mod)
 		}
 		*field, value = int64(v), value[n:]
 	}

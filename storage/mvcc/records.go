@@ -33,7 +33,7 @@ func (s *Store) RecordsVersion(table string) (int64, error) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("mvcc: cannot read the version of table %q: %w", table, err)
+		return 0, fmt.Errorf("mvcc: cannot read the version of cluster data table %q: %w", table, err)
 	}
 	version, err := recordsVersion(row)
 	return version, errors.Join(err, closer.Close())
@@ -41,7 +41,7 @@ func (s *Store) RecordsVersion(table string) (int64, error) {
 
 func recordsVersion(row []byte) (int64, error) {
 	if len(row) != 8 {
-		return 0, fmt.Errorf("mvcc: the stored version number of an internal table is malformed: %x", row)
+		return 0, fmt.Errorf("mvcc: the stored version of a table of cluster data is malformed: %x", row)
 	}
 	return int64(binary.BigEndian.Uint64(row)), nil
 }

@@ -166,7 +166,7 @@ func (v *verifier) checkTableIDs() error {
 		ok = it.SeekGE(next)
 	}
 	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: cannot check the database for unknown tables: %w", err)
+		return fmt.Errorf("mvcc: cannot check the database for unknown key prefixes: %w", err)
 	}
 	return nil
 }

@@ -358,7 +358,7 @@ func (f *Files) Write(changes []Change, sync bool) error {
 // check returns an error if the change does not fit the format.
 func (c *Change) check() error {
 	if len(c.HardState) > math.MaxUint16 {
-		return fmt.Errorf("raftlog: a hard state of %d bytes is too long", len(c.HardState))
+		return fmt.Errorf("raftlog: the raft HardState is too large (%d bytes)", len(c.HardState))
 	}
 	for _, e := range c.Entries {
 		if len(e.GetData()) > math.MaxUint32 || e.GetType() > math.MaxUint8 {

@@ -498,7 +498,7 @@ func TestLastReplacementLost(t *testing.T) {
 func TestTooLong(t *testing.T) {
 	f := openFiles(t, engine.NewMem(), 1<<20)
 	err := f.Write([]Change{{Group: 1, Restart: &Position{}, HardState: make([]byte, 1<<16)}}, true)
-	require.EqualError(t, err, "raftlog: a hard state of 65536 bytes is too long")
+	require.EqualError(t, err, "raftlog: the raft HardState is too large (65536 bytes)")
 	require.Empty(t, f.Groups())
 	require.NoError(t, f.Close())
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // ErrEpochEnded means that this member's epoch, its term as the sequencer, ended during the wait.
-var ErrEpochEnded = errors.New("revline: the sequencer's term ended while the request was waiting")
+var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the request was waiting")
 
 // Point specifies the revision of a read, and the log indexes that the groups must apply before the read is served.
 type Point struct {

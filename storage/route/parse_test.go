@@ -206,7 +206,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestDecodeErrors(t *testing.T) {
-	const begin = `the routing table must start with "etcd-prefix=<prefix> core=1", followed by other raft groups`
+	const begin = `the routing table must have the form "etcd-prefix=<prefix> core=1 <group>..."`
 	for _, c := range []struct{ text, want string }{
 		{" ", begin},
 		{"core=2", begin},

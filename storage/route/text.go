@@ -64,7 +64,7 @@ func decode(text string) (*Table, error) {
 	fields := strings.Split(text, " ")
 	prefix, ok := strings.CutPrefix(fields[0], prefixField)
 	if !ok || len(fields) < 3 || fields[1] != coreField {
-		return nil, fmt.Errorf("the routing table must start with \"%s<prefix> %s\", followed by other raft groups",
+		return nil, fmt.Errorf("the routing table must have the form \"%s<prefix> %s <group>...\"",
 			prefixField, coreField)
 	}
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {

@@ -336,7 +336,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Result.Revision > now || r.changed[c.Result.Revision] == c:
 		return false, nil
 	case c.Result.Revision < now:
-		return false, fmt.Errorf("sim: cannot replay a call: its revision is below the model's (%d):\n%s", now, c)
+		return false, fmt.Errorf("sim: cannot replay a call that is older than the model's revision %d:\n%s", now, c)
 	default:
 		return true, r.try(c)
 	}

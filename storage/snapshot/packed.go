@@ -40,7 +40,8 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	plain, cleanup = unlinkEarly(out)
 	n, err := io.Copy(out, &contextReader{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
-		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; if that size is expected, unpack the file yourself", limit)
+		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; "+
+			"to use a larger snapshot, unpack the file yourself", limit)
 	}
 	if err != nil {
 		cleanup()

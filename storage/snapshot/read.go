@@ -41,7 +41,8 @@ func Open(ctx context.Context, path string, skipHash bool) (*File, error) {
 		return nil, err
 	}
 	if !hashed && !skipHash {
-		return nil, fmt.Errorf("%s has no hash at its end: the file is truncated, or was copied from etcd's data directory; if the file was copied while etcd was stopped, use --skip-hash-check", path)
+		return nil, fmt.Errorf("%s has no hash at its end: the file is truncated, or was copied from etcd's data "+
+			"directory; to accept a copy from a stopped etcd, use --skip-hash-check", path)
 	}
 	if skipHash {
 		if err := checkPages(path, size); err != nil {
@@ -118,7 +119,8 @@ func openPages(path string, size int64) (f *File, err error) {
 		})
 	})
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("another process has locked %s; if it is a running etcd, use \"etcdctl snapshot save\"", path)
+		return nil, fmt.Errorf("another process has locked %s; "+
+			"to take a snapshot of a running etcd, use \"etcdctl snapshot save\"", path)
 	}
 	if err != nil && f != nil {
 		_ = f.Close()

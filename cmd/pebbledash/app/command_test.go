@@ -165,7 +165,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "etcd's gateway", args: []string{"gateway", "start", "--endpoints=a:1"}, code: exitUsage,
-			stderr: "error: pebbledash has no gateway command; you can run etcd's version of it in front of Pebbledash: " +
+			stderr: "error: pebbledash has no gateway command; run etcd's proxy in front of Pebbledash: " +
 				"etcd gateway start --endpoints=HOST:2379,... --listen-addr=127.0.0.1:23790\n",
 		},
 		{

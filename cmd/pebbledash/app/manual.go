@@ -25,7 +25,7 @@ func newCompletionCommand() *cobra.Command {
 	cmd.ValidArgs = []string{"bash", "fish", "zsh"}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 1 || shells[args[0]] == nil {
-			return usageError{fmt.Errorf("%s takes the name of a shell: bash, fish or zsh", cmd.CommandPath())}
+			return usageError{fmt.Errorf("%s requires one argument: bash, fish or zsh", cmd.CommandPath())}
 		}
 		return shells[args[0]](cmd.Root(), cmd.OutOrStdout())
 	}

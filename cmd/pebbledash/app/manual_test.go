@@ -42,7 +42,7 @@ func TestCompletion(t *testing.T) {
 	}
 	code, _, stderr := runMain(t, nil, "completion", "tcsh")
 	require.Equal(t, exitUsage, code)
-	require.Contains(t, stderr, "takes the name of a shell")
+	require.Contains(t, stderr, "requires one argument: bash, fish or zsh")
 
 	for typed, want := range map[string]string{"--data-d": "--data-dir", "mig": "migrate", "--experimental-w": ""} {
 		code, answer, stderr := runMain(t, nil, "__complete", typed)

@@ -159,8 +159,8 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 				"back\n",
 			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
 		if done.Lost > 0 {
-			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison, and they are "+
-				"missing from the new cluster (revisions lost: %d)", done.Lost))
+			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
+				"these writes are missing from the new cluster (revisions lost: %d)", done.Lost))
 		}
 		if done.UsersChanged {
 			err = errors.Join(err, errors.New("users or roles changed in the old cluster after they were copied; repeat that change in the new cluster"))

@@ -18,7 +18,7 @@ func newProxyStubCommands() []*cobra.Command {
 		cmd.Hidden = true
 		cmd.DisableFlagParsing = true
 		cmd.RunE = func(*cobra.Command, []string) error {
-			return configError{errors.New("pebbledash has no " + c.use + " command; you can run etcd's version of it " +
+			return configError{errors.New("pebbledash has no " + c.use + " command; run etcd's proxy " +
 				"in front of Pebbledash: " + c.instead)}
 		}
 		cmds = append(cmds, cmd)

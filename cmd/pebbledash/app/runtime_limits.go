@@ -93,7 +93,7 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		return
 	case err != nil:
-		logger.Warn("cannot read the control group's memory limit, assuming there is none", "error", err)
+		logger.Warn("cannot read the cgroup memory limit, assuming there is none", "error", err)
 		return
 	}
 	heap := fitMemory(c, limit)

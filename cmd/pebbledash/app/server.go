@@ -148,8 +148,8 @@ func withRemedy(err error, dir string) error {
 	case errors.Is(err, syscall.ENOSPC):
 		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
 	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
-		return fmt.Errorf("user %d has no permission to use --data-dir=%s; "+
-			"make that user the owner, or choose another directory: %w", os.Geteuid(), dir, err)
+		return fmt.Errorf("OS user %d has no permission to use --data-dir=%s; "+
+			"make that user the directory's owner, or choose another directory: %w", os.Geteuid(), dir, err)
 	}
 	return err
 }

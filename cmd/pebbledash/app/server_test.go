@@ -230,7 +230,7 @@ func TestRunFailsOfAFullDisk(t *testing.T) {
 func TestRemedyOfMissingRights(t *testing.T) {
 	for path, helps := range map[string]bool{"/a/data/x": true, "/a/data": true, "/a": true, "/a/data-keys": false, "/etc/key.pem": false} {
 		err := fmt.Errorf("cannot start: %w", &os.PathError{Op: "open", Path: path, Err: syscall.EACCES})
-		require.Equal(t, helps, strings.Contains(withRemedy(err, "/a/data").Error(), "make that user the owner"), path)
+		require.Equal(t, helps, strings.Contains(withRemedy(err, "/a/data").Error(), "the directory's owner"), path)
 	}
 }
 

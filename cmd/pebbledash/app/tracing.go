@@ -99,7 +99,7 @@ func readTracingConfig(path string) (*tracingapi.TracingConfiguration, error) {
 	}
 	var file tracingConfigFile
 	if err := yaml.UnmarshalStrict(data, &file); err != nil {
-		return nil, fmt.Errorf("--tracing-config-file %s: %w", path, err)
+		return nil, fmt.Errorf("cannot parse --tracing-config-file %s: %w", path, err)
 	}
 	group, version, _ := strings.Cut(file.APIVersion, "/")
 	if group != "apiserver.config.k8s.io" || file.Kind != "TracingConfiguration" ||
@@ -110,7 +110,7 @@ func readTracingConfig(path string) (*tracingapi.TracingConfiguration, error) {
 	}
 	errs := tracingapi.ValidateTracingConfiguration(&file.TracingConfiguration, nil, nil)
 	if err := errs.ToAggregate(); err != nil {
-		return nil, fmt.Errorf("--tracing-config-file %s: %w", path, err)
+		return nil, fmt.Errorf("invalid --tracing-config-file %s: %w", path, err)
 	}
 	return &file.TracingConfiguration, nil
 }

@@ -114,7 +114,7 @@ func output(cmd *exec.Cmd) ([]byte, error) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("server: %s: %w\n%s", strings.Join(cmd.Args, " "), err, stderr.Bytes())
+		return nil, fmt.Errorf("server: command %s failed: %w\n%s", strings.Join(cmd.Args, " "), err, stderr.Bytes())
 	}
 	return out, nil
 }

@@ -251,7 +251,7 @@ func (s *Server) Stop() (*os.ProcessState, error) {
 	case <-p.exited:
 		return p.state, nil
 	case <-ctx.Done():
-		err := errors.Join(fmt.Errorf("server: process %d is still running %v after SIGTERM",
+		err := errors.Join(fmt.Errorf("server: process %d did not exit within %v of SIGTERM",
 			p.cmd.Process.Pid, stopTimeout), p.kill())
 		return p.state, err
 	}

@@ -55,7 +55,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		"HashKV": func() error { _, err := source.Delete(t.Context(), "/registry/events/3"); return err },
 	})
 	require.Error(t, err, out)
-	require.Contains(t, out, "still receiving writes")
+	require.Contains(t, out, "still be writing to the source")
 
 	// Write to the source after the command's last check. Delay the Finish call until the write has been copied.
 	dst := client(t, to, "")
@@ -79,7 +79,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		return err
 	}})
 	require.Error(t, err, out)
-	require.Contains(t, out, "still receiving writes")
+	require.Contains(t, out, "still be writing to the source")
 	do(t, source, clientv3.OpPut("compacted", "2"))
 
 	end := func(i int) func() error {

@@ -291,7 +291,7 @@ func TestMigration(t *testing.T) {
 
 	out, err := m.try(append([]string{"finish"}, m.flags...)...)
 	require.Error(t, err, out)
-	require.Contains(t, out, "still receiving writes")
+	require.Contains(t, out, "still be writing to the source")
 	w.finish()
 	compact(t, old, 150)
 	out, err = m.try(append([]string{"finish"}, m.flags...)...)

@@ -108,7 +108,7 @@ func main() {
 				"--use-host-image-service=false",
 				"--kubelet-read-only-port=0", fmt.Sprintf("--kubelet-port=%d", *first+i),
 			}, flag.Args()...))
-			failed <- fmt.Errorf("node %s: %w", n.name, cmd.Execute())
+			failed <- fmt.Errorf("node %s exited: %w", n.name, cmd.Execute())
 		}()
 		time.Sleep(*stagger)
 	}

@@ -146,7 +146,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	case liveVolume != nil && liveVolume.GetDeletionTimestamp() != nil:
 		return nil, errors.New("the volume is still being deleted; try again after the deletion has finished")
 	case liveVolume != nil && !isRetained(liveVolume) && !isReserved:
-		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); if its data still exists, "+
+		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); to keep any remaining data, "+
 			"set the policy to Retain", policy)
 	case liveVolume != nil || named:
 		// If the user selected the volume by name, assume that its backing disk still exists.
