@@ -98,7 +98,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // The byte total would include the writes of the failed load.
+		delete(one, wholeBytes) // A load has failed, and the bytes that it wrote would distort the bytes per write.
 	}
 	t.add(wholeSheet(t.plan), "", one)
 	return nil

@@ -136,7 +136,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// runClients runs one kind of clients in a child process, and returns its report.
+// runClients runs the clients of the given kind in a child process, and returns that process's report.
 func runClients(ctx context.Context, kind, address string, warmup, measure time.Duration) (*overload.Report, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -75,8 +75,9 @@ type plan struct {
 	// If find is set, the mode "mix" searches for the largest number of nodes at which the p99 latency stays within
 	// mixLimit. The search starts at nodes[0].
 	find bool
-	// overrides measures each server a second time, as if kube-apiserver ran with --etcd-servers-overrides. Events,
-	// leases and pods then each get their own listener (Pebbledash) or their own process (etcd).
+	// If overrides is set, each server is measured a second time, as if kube-apiserver ran with
+	// --etcd-servers-overrides. Events, leases and pods then each get their own listener (Pebbledash) or their own
+	// process (etcd).
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.

@@ -20,7 +20,7 @@ const (
 	pageCommand  = "page"
 )
 
-// results parses the -results flag in args, and reads the saved results from that folder.
+// results parses the -results flag in args, and reads the saved results from the folder that the flag names.
 func results(command string, args []string) (dir string, files []*record.File, err error) {
 	flags := flag.NewFlagSet("benchmarks "+command, flag.ContinueOnError)
 	flags.StringVar(&dir, "results", "results", "where results are kept")

@@ -26,7 +26,7 @@ type turn struct {
 	repetition int
 	// peerIndex is the server's index in plan.peers.
 	peerIndex int
-	// dir holds the servers' data. It does not exist until start creates it.
+	// dir is the directory for the servers' data. It does not exist until turn.start creates it.
 	dir      string
 	progress io.Writer
 

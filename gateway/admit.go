@@ -196,8 +196,8 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// admitStream calls send once a RangeStream call is admitted. The call holds its seats until its last chunk is passed
-// to gRPC.
+// admitStream waits until a RangeStream call is admitted, and then runs the send function. The call holds its seats
+// until its last chunk is passed to gRPC, or until maxHold has passed.
 func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	if a.limiter == nil {
 		return send(r, stream)

@@ -49,7 +49,8 @@ func (a *deleteAnswer) fill(res *evaluate.Result) *pb.DeleteRangeResponse {
 type txnAnswer struct {
 	resp   pb.TxnResponse
 	header pb.ResponseHeader
-	// ops and opPtrs back resp.Responses if the transaction ran only one operation. This saves allocations.
+	// ops and opPtrs provide the memory for resp.Responses if the transaction ran only one operation. This saves
+	// allocations.
 	ops    [1]pb.ResponseOp
 	opPtrs [1]*pb.ResponseOp
 }

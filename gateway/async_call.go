@@ -112,8 +112,8 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
-		// Too late: the call has just left the queue, and Server.startAdmitted will deal with it. Even if its wait has
-		// timed out, an admitted write gets its full RequestTimeout.
+		// The call has just left the queue, so it cannot be withdrawn. Server.startAdmitted will deal with the call. An
+		// admitted write gets its full RequestTimeout, even if its wait in the queue has timed out.
 		return
 	}
 	if timedOut {

@@ -35,7 +35,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 
-// source describes this member to a backup client: its IDs, name, product version and active alarms.
+// source returns a description for a backup client: this member's IDs, name, product version and active alarms.
 func (s *backupServer) source() *backuppb.Head {
 	self := s.store.Status()
 	head := &backuppb.Head{ClusterId: self.ClusterID, MemberId: self.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}
@@ -66,7 +66,7 @@ func (c changesSender) Write(p []byte) (int, error) {
 			return 0, err
 		}
 		// Copy the chunk, because it may point into Pebble's memory, which is valid only until Write returns. The
-		// message can live longer: if Send gives up on a stalled client, another goroutine may still read it.
+		// message can live longer: if Send gives up on a stalled client, another goroutine may still read the message.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}
@@ -74,6 +74,6 @@ func (c changesSender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// errSuspectSource means that a CORRUPT alarm names this member. It has the code Unavailable, so that "backup follow"
-// tries another member.
+// errSuspectSource means that a CORRUPT alarm names this member. The error has the code Unavailable, so that "backup
+// follow" tries another member.
 var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

@@ -36,8 +36,8 @@ func (s *Server) newBatch() callBatch {
 	return callBatch{server: s, writes: s.store.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
-// serveBatch starts the calls that arrived in one read from a connection. It does not block. It returns how many of
-// them start without a goroutine of their own (see [asyncCall]). The others are served as ordinary gRPC calls.
+// serveBatch starts the calls that arrived together on a connection. It does not block. It returns the number of calls
+// that start without a goroutine of their own (see [asyncCall]). The others are served as ordinary gRPC calls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {

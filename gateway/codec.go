@@ -68,7 +68,7 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(b, &c.buffers)}, nil
 }
 
-// Unmarshal decodes data into v. It copies the bytes, because data is returned to the pool.
+// Unmarshal decodes data into v. It copies the bytes, because the buffers in data are reused after the call.
 func (c *codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(proto.Message)
 	if !ok {

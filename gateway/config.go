@@ -92,7 +92,7 @@ type Config struct {
 	// /registry/pods) makes the watches of that resource send a progress notification.
 	Prefix route.Prefix
 	// Authors, if set, returns the users who may have written v. prev is the element before v in the History service's
-	// answer, or nil. If it is the previous version of the same key, it shows what v changed.
+	// answer, or nil. If prev is the previous version of the same key, comparing the two shows what v changed.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

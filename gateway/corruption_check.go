@@ -9,14 +9,15 @@ import (
 )
 
 // maxComparisons is the maximum number of attempts to compare the members' data after one compaction. Each attempt
-// reads all keys, so the monitor must not keep retrying while a member is down.
+// reads all keys, so the attempts must not go on for as long as a member is down.
 const maxComparisons = 3
 
 // corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
 // The comparison runs only on the leader of the core group. See Config.CorruptCheckTime.
 type corruptionMonitor struct{ *serviceBase }
 
-// run periodically compares the members' data until ctx ends. checkedRev is the store's compacted revision at startup.
+// run periodically compares the members' data until ctx ends. checkedRev is the revision of the last compaction that
+// needs no check. Pass the store's compacted revision at startup.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -111,8 +111,8 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// The check above demands room for the largest field, even at the end of the list. Add that much, so that the
-		// last few bytes do not need a chunk of their own.
+		// The check above demands room for the largest field, even at the end of the list. So add maxVarintFieldBytes
+		// to the chunk's size. Otherwise the last few bytes would need a chunk of their own.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

@@ -132,7 +132,7 @@ func (s *Server) storeChecks() (checks []health.Check) {
 	return checks
 }
 
-// healthKey is the key that probes read. It need not exist.
+// healthKey is the key that a health probe reads. The key need not exist.
 var healthKey = []byte("health")
 
 // probeTarget implements health.Member.

@@ -15,8 +15,10 @@ import (
 )
 
 // Every call first passes through Server.tap, before a goroutine is started for it. After that, a call takes one of
-// three paths: it is served in a batch as an asyncCall, or it passes through Server.unary (unary_call.go) or
-// Server.stream (server_stream.go).
+// three paths:
+//   - It is served in a batch, as an asyncCall.
+//   - It passes through Server.unary (unary_call.go).
+//   - It passes through Server.stream (server_stream.go).
 
 // tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls by
 // client version. It runs on the goroutine that reads the connection, and must not block.

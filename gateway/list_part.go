@@ -102,7 +102,7 @@ var _ wireMessage = (*rangeChunk)(nil)
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (c *rangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 
-// chunk returns the keys that were added to p as one RangeStream message, and empties p.
+// chunk builds one RangeStream message from the keys in p, and empties p.
 func (p *listPart) chunk(end listEnd) *rangeChunk {
 	c := &rangeChunk{keys: p.keys, bytes: p.bytes, count: end.count}
 	prefix, suffix := end.appendPrefix(nil), end.appendSuffix(nil)

@@ -27,7 +27,8 @@ type heldVisit struct {
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
 	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave resumes waiting requests,
-	// and one of them may flush this list's connection. That frees the list's answer, so [markPool.Put] calls leave.
+	// and one of them may flush this list's connection. That frees the list's answer, so [markPool.Put] calls this
+	// method again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -42,14 +43,14 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r. The request keeps its admission seats until gRPC has sent the answer, but
+// holdUntilSent encodes the response r. The request keeps its admission seats until gRPC has sent the response, but
 // at most for maxHold.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
 	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
 	// this buffer, and Put releases the request's seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC returns only buffers above 1 KiB to their pool.
+	mark := pool.Get(bufferpool.MinBytes) // The buffer must exceed 1 KiB, or gRPC would not call Put with it.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the admission
@@ -61,8 +62,9 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool releases a list's seats once gRPC has sent its answer. The answer ends with an empty marker buffer (see
-// [holdUntilSent]). gRPC returns each sent buffer to its pool, so the marker's return shows that the answer is sent.
+// markPool releases a list's seats once gRPC has sent the list's answer. The answer ends with an empty marker buffer,
+// whose pool is a markPool (see [holdUntilSent]). gRPC returns each buffer to the buffer's pool after sending it, so a
+// call of Put shows that the answer is sent.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

@@ -115,7 +115,7 @@ func asCaller[R any](
 }
 
 // callError converts an error from the etcd client into an error for the gRPC caller. bound is the call's context, from
-// [loopbackClients.callAs]. Its cause shows whether the call failed because the server is stopping.
+// [loopbackClients.callAs]. context.Cause(bound) shows whether the call failed because the server is stopping.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

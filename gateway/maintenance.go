@@ -60,8 +60,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("the store needs no defragmentation; Defragment only waits until the last compaction has finished")
 	})
-	// To recover from a NOSPACE alarm, scripts call Compact and Defragment, and then disarm the alarm. Wait for the
-	// compaction here, so that its space is free before the alarm is disarmed.
+	// To recover from a NOSPACE alarm, scripts call Compact and Defragment, and then disarm the alarm. Wait here for
+	// the compaction to finish, so that it has freed space before the alarm is disarmed.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}
@@ -119,7 +119,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses to downgrade, because another version cannot read this store in place.
+// Downgrade refuses to downgrade to another etcd version, because etcd cannot read this store in place.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err

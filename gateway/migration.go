@@ -43,7 +43,7 @@ type migrationServer struct {
 	*serviceBase
 	migrationpb.UnsafeMigrationServer
 	quota *quota
-	// mirrors is a semaphore. Each Mirror stream takes a token from it, and returns the token when it ends.
+	// mirrors is a semaphore. Each Mirror stream takes a token from it, and returns the token when the stream ends.
 	mirrors chan struct{}
 }
 
@@ -74,7 +74,7 @@ type migration struct {
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// migrations holds the state of migrations into this cluster. It is decoded from one version of the table
+// migrations holds the state of migrations into this cluster. The state is decoded from one version of the records in
 // [member.MirrorTable].
 type migrations struct {
 	version int64
@@ -256,7 +256,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 	return "", nil
 }
 
-// Status returns the progress of the migration. It is linearizable.
+// Status returns the progress of the migration. The call is linearizable.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return nil, toGRPC(err)

@@ -16,8 +16,9 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the server's cached alarms and users. Call it once at startup, as soon as the store's changes
-// reach the callback [Server.RecordsChanged]. It picks up the changes that the callback has missed.
+// ReloadRecords refreshes the server's cached alarms and users, to pick up the changes that the callback
+// [Server.RecordsChanged] has missed. Call ReloadRecords once at startup, as soon as the store's changes reach that
+// callback.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

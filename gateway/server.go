@@ -48,7 +48,8 @@ type Server struct {
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
-	// http serves clientPages on the client ports. Its requests must pass the access policy.
+	// http serves clientPages on the client ports. Its requests must pass the checks of --cors and --host-whitelist
+	// (Server.access).
 	http *http.Server
 	// ops is the HTTP server of the metrics listeners. opsPages routes its requests.
 	ops                   *http.Server

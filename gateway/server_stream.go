@@ -133,8 +133,8 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// monitorLeader runs until the server stops. If the cluster has no leader for too long, it ends the streams that
-// require a leader.
+// monitorLeader runs until the server stops. It ends the streams that require a leader whenever the cluster has had no
+// leader for too long.
 func (s *Server) monitorLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 )
 
-// registerServices builds the services, and registers them with both gRPC servers.
+// registerServices builds the services, and registers them with the gRPC servers s.grpc and s.inner.
 func (s *Server) registerServices() {
 	base := s.serviceBase
 	quota := newQuota(&s.cfg, s.store, s.alarms)

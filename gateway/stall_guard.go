@@ -64,8 +64,8 @@ type stallGuard struct {
 	method  string
 	// left is how much longer the call may wait for its client to read or send.
 	left time.Duration
-	// stopping is closed when the server stops, which aborts the wait. It is nil if the call is allowed to finish
-	// during a graceful stop.
+	// stopping is closed when the server stops. The call then no longer waits for its client. The channel is nil if the
+	// call is allowed to finish during a graceful stop.
 	stopping <-chan struct{}
 }
 
@@ -128,13 +128,14 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns how much longer a call may wait for its client, after the client has read a message.
+// nextStallBudget returns how much longer a call may wait for its client. Use it each time the client has read a
+// message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
 
 // isReadOnlyAnswer reports whether answer belongs to a read-only call. If the client reads slowly, the
-// transport may discard such an answer and repeat the call later.
+// transport may discard such an answer and run the call's handler again later.
 func isReadOnlyAnswer(answer any) bool {
 	switch a := answer.(type) {
 	case *pb.RangeResponse, *heldAnswer:

@@ -98,8 +98,8 @@ type Store interface {
 	Bytes() int64
 	// GroupBytes is like Bytes, for one group.
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot writes a backup in etcd's file format. It calls begin with the backup's size to obtain the writer. If a
-	// quorum is reachable, the backup includes every write acknowledged before the call.
+	// Snapshot writes a backup in etcd's file format. It passes the backup's size to the function begin, which returns
+	// the writer. If a quorum is reachable, the backup includes every write acknowledged before Snapshot was called.
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
 	// that a call of Snapshot would include.

@@ -44,7 +44,7 @@ func spanOf(r *pb.DeleteRangeRequest, owner int32) span {
 	return s
 }
 
-// reaches reports whether key is in s.
+// reaches reports whether s extends far enough to include key.
 // REQUIRES: key is not before s.start.
 func (s *span) reaches(key []byte) bool {
 	switch {
@@ -170,13 +170,15 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if one operation puts a key, and another operation puts or deletes it. A nested transaction
 // counts as one operation. check also sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// Changes with the same owner come from one nested transaction, and need no check. changesOf has already checked
-	// each of its branches. The two branches cannot conflict with each other, because only one of them runs.
+	// Each change has an owner, the operation that makes it. Changes with the same owner come from one nested
+	// transaction, and need no check here: changesOf has already checked each branch of that transaction. The two
+	// branches cannot conflict with each other, because only one of them runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep over the puts and deletes in key order. Of the deletes seen so far, farthest ends last. A put with the same
-	// owner must ignore that delete. For such a put, runnerUp is the farthest delete of any other owner.
+	// Sweep over the puts and deletes in key order. The variable farthest points to the delete whose range ends last,
+	// among those seen so far. A put must ignore that delete if both have the same owner (the operation that contains
+	// them). Such a put is checked against runnerUp, the delete that ends last among those of other owners.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -199,7 +201,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Test only the farthest delete of another owner. If it does not reach the key, no shorter one does.
+		// Consider the deletes that start at or before the put's key, and belong to another top-level operation. Test
+		// only the one that ends last: if it does not reach the key, none of them does.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

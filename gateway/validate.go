@@ -88,7 +88,7 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 
 // checkTxnOps checks that r does not have too many comparisons and operations, and validates each of them. maxOps
 // limits each single list: Compare, Success and Failure. *opsLeft limits the total for the whole request, including
-// nested transactions, and is counted down.
+// nested transactions. checkTxnOps subtracts r's comparisons and operations from *opsLeft.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())

@@ -50,8 +50,8 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse lets one stream at a time build a large response in memory without knowing its size. Other streams
-	// measure their response first. They can then send it piece by piece, or reserve memory for it (see
+	// largeResponse lets one stream at a time build a large response in memory without knowing the response's size.
+	// Other streams measure their response first. They can then send it in parts, or reserve memory for it (see
 	// watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a semaphore that limits the total memory of large responses. A stream first computes the size of
@@ -119,7 +119,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.woken.Store(true) // Make serve check at once whether the server has already stopped.
+	ws.woken.Store(true) // Make ws.serve check at once whether the server has already stopped.
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()

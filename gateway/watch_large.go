@@ -20,9 +20,10 @@ import (
 // responses as it reads them from the store. For other clients, etcd's protocol requires a single response. There are
 // four cases:
 //
-//   - Normally the server builds the response in memory. Only one stream at a time may do this.
-//   - Any other stream reads the events twice. The first pass measures the response, because a gRPC message begins with
-//     its length. The second pass sends that one message in parts, so it is never in memory as a whole.
+//   - Normally a stream builds the response in memory. Only one stream at a time may do this.
+//   - While one stream does so, any other stream reads its events twice. The first pass measures the response, because
+//     a gRPC message begins with its length. The second pass sends the message in parts, so the response is never in
+//     memory as a whole.
 //   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
 //     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
 //   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then

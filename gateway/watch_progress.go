@@ -129,8 +129,8 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below is costly if there are many watches, so a busy stream usually skips it. With 100 watches, it runs
-	// the loop on about one call in 100. An idle stream runs it at once.
+	// The loop below is costly if there are many watches, so a busy stream usually skips the loop. For example, with
+	// 100 watches about one call in 100 runs the loop. An idle stream runs the loop at once.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

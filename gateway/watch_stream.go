@@ -33,8 +33,8 @@ type watchStream struct {
 	// goroutine then receives from the stream, and passes each request or error through these channels.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
-	// corker lets the streams of one connection share a socket write when an event wakes many of them. It is nil with
-	// grpc-go.
+	// corker lets the streams of one connection share a socket write when an event wakes many of them. The field is nil
+	// with grpc-go.
 	corker transport.Corker
 
 	// woken is set by ws.wake to tell ws.handlePending that there may be work.
@@ -229,8 +229,9 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Pause, so that serve can try to answer now. If the client's next request cancelled the last watch, for
-			// example, the answer would be lost. ws.wake makes the next call resume this loop.
+			// Leave the loop, so that serve can try to answer the progress request now. Otherwise the answer could be
+			// lost, for example if the client's next request cancelled the last watch. ws.wake makes the next call of
+			// handlePending resume this loop.
 			ws.wake()
 			break
 		}
@@ -324,7 +325,7 @@ func (ws *watchStream) inUse(id int64) bool {
 	return ended || ws.watches[id] != nil
 }
 
-// refuse answers a create request that cannot be granted.
+// refuse tells the client that the requested watch cannot be created.
 func (ws *watchStream) refuse(reason string) error {
 	return ws.send(&pb.WatchResponse{
 		Header: ws.server.header(0), WatchId: noWatchID, Created: true, Canceled: true, CancelReason: reason,

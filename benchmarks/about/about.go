@@ -49,7 +49,7 @@ func (a *About) Load(when string) {
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
 }
 
-// Finish adds the duration of the benchmark run, and the machine's load average after it.
+// Finish adds rows with the machine's final load average and the duration of the benchmark run.
 func (a *About) Finish() {
 	a.Load("after")
 	a.Add("took", "%v", time.Since(a.Began).Round(time.Second))

@@ -40,7 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Subtract the total number of failures at the step's start. settleFailures later adds the total at its end.
+	// The step's failures are the difference between two running totals. Store the first total negated. settleFailures
+	// adds the second total later.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -64,7 +65,8 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures finishes counting the latest step's failures, by adding the total number of failed calls so far.
+// settleFailures finishes counting the latest step's failures. The step's count starts as minus the total of failed
+// calls at the step's start, so adding the current total gives the failures since then.
 //
 // REQUIRES: it is called only once for each step, when the next step begins or the load ends.
 func (t *turn) settleFailures() {

@@ -19,7 +19,7 @@ func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(c
 	defer ticker.Stop()
 	seats := make(chan struct{}, maxInflight)
 	var all sync.WaitGroup
-	// Wait for the calls in flight, so that slow calls at the end are measured too.
+	// Wait for the unanswered calls, so that slow calls at the end are measured too.
 	defer all.Wait()
 	for n := 0; ; n++ {
 		select {

@@ -25,7 +25,7 @@ type report struct {
 	results map[string][]*result // by store
 }
 
-// maxRows limits the tables of requests to the most frequent kinds.
+// maxRows is how many of the most frequent kinds of request are selected for a table in the report.
 const maxRows = 30
 
 func (r *report) write(w io.Writer) error {

@@ -45,7 +45,7 @@ func parseRequest(key string) request {
 	return request{parts[0], parts[1], parts[2]}
 }
 
-// promise returns the name of the SLO that covers r, or "" if there is none.
+// promise returns the name of the Kubernetes SLO that covers r, or "" if there is none.
 func (r request) promise() string {
 	switch {
 	case r.verb == deleteMany:
@@ -61,7 +61,7 @@ func (r request) promise() string {
 	}
 }
 
-// promises lists the SLOs in the order of the report's table, with their bounds in seconds.
+// The variable promises lists the SLOs in the order of the report's table, with their bounds in seconds.
 var promises = []struct {
 	name  string
 	bound float64

@@ -425,8 +425,8 @@ func (r *run) grant(ctx context.Context) error {
 	return nil
 }
 
-// compact compacts each server once, as kube-apiserver does every five minutes. It keeps the versions of about the
-// last second.
+// compact compacts each server once, as kube-apiserver does every five minutes. The versions of about the last second
+// are kept.
 func (r *run) compact(ctx context.Context) error {
 	done := map[string]bool{}
 	for name, one := range r.resources {

@@ -40,7 +40,7 @@ type resource struct {
 type object struct {
 	key []byte
 	mu  sync.Mutex // held during a request; guards the fields below
-	// mod is the object's mod revision. version is the number of its updates.
+	// mod is the object's mod revision. The field version counts the object's updates.
 	mod     int64
 	version int
 }

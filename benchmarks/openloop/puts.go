@@ -41,7 +41,7 @@ func (p *Puts) RunUntil(ctx context.Context, begin time.Time, r *Recorder) error
 	var once sync.Once
 	var failed error
 	Run(ctx, p.Rate, 1, begin, begin.Add(farOff), func(i int, due time.Time) {
-		// Do not cancel requests in flight. Dropping the slowest ones would make the server look faster.
+		// Do not cancel requests that await a response. Dropping the slowest ones would make the server look faster.
 		_, err := p.KV.Put(context.WithoutCancel(ctx), &pb.PutRequest{
 			Key: p.Key(i * keyStep % p.Keys), Value: pool[i%valueOffsets:][:p.ValueBytes],
 		}, grpc.WaitForReady(true))

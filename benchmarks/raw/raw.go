@@ -84,7 +84,7 @@ func Bytes(message []byte, number protowire.Number) []byte {
 	return found
 }
 
-// Varint returns a varint field of a message, or 0 if it is missing.
+// Varint returns a varint field of a message, or 0 if the field is missing.
 func Varint(message []byte, number protowire.Number) int64 {
 	var found uint64
 	err := Fields(message, func(n protowire.Number, value []byte, varint uint64) {

@@ -24,8 +24,9 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against names the row that holds the baseline. Use it to compare a server with itself, for example with four raft
-	// groups against one. If Against is empty, the baseline is the reference server (record.File.Last) in the same row.
+	// Against is the name of the row that holds the baseline. Set it to compare two setups of the same server, such as
+	// four raft groups and one group. If Against is empty, the baseline is the reference server (record.File.Last) in
+	// the same row.
 	Against string
 }
 
@@ -38,7 +39,7 @@ const (
 // single is the list of the benchmark modes that measure a single member.
 var single = []string{"full", "quick"}
 
-// Goals lists all goals. Columns and rows have the same names as in the tables of results.
+// Goals lists all goals. Each goal names a row and a column (Goal.Row and Goal.Metric) in a table of benchmark results.
 var Goals = []Goal{
 	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p50 ms", 2, false, true, ""},
 	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p99 ms", 6, false, true, ""},

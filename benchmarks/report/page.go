@@ -112,7 +112,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest returns the page's predefined sections. It adds a section for each result table that has none.
+// withRest returns the page's predefined sections, plus a section for each result table that they do not show.
 func withRest(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {

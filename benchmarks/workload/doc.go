@@ -1,6 +1,6 @@
-// Package workload puts a server under a closed-loop load: many clients share a few connections,
-// and each sends one request at a time. It uses plain gRPC to keep its CPU cost low, because it
-// runs on the same machine as the server.
+// Package workload puts a server under a closed-loop load: many clients share a few connections, and each client sends
+// one request at a time. The package calls gRPC directly to keep its CPU cost low, because it runs on the same machine
+// as the server.
 //
 //	load.go     the kinds of load
 //	client.go   one client of each kind

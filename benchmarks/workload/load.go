@@ -17,8 +17,8 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys in a put or get load; 0 means the default.
 	keys int
-	// folder is the path segment before each key's number. If it is empty, get requests use readFolder, and put
-	// requests use Load.Name.
+	// folder is the part of a key's path before the key's number. If it is empty, reads use readFolder, and puts use
+	// Load.Name.
 	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
 	// resource.
@@ -124,8 +124,8 @@ func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
 
-// Full reports whether the load needs the full etcd API. kine cannot run such a load, because it has no plain puts and
-// no serializable reads.
+// Full reports whether the load needs the full etcd API. kine cannot run such a load, because kine has no plain puts
+// and no serializable reads.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders returns the prefixes of a load's keys.

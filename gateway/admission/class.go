@@ -33,7 +33,7 @@ const kvService = "/etcdserverpb.KV/"
 type call struct {
 	class Class
 	key   []byte
-	// list is set if the request is a RangeRequest with a non-empty RangeEnd.
+	// list is the request itself if that is a RangeRequest with a non-empty RangeEnd. Otherwise list is nil.
 	list *pb.RangeRequest
 	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest

@@ -21,8 +21,9 @@ const (
 	initialDurationEstimate = time.Millisecond
 	// maxDurationEstimate caps the estimate of a request's duration.
 	//
-	// The queue that has used the least time goes first. A running request counts with its estimate until it ends.
-	// After a stall, the estimate is far too high. Without the cap, it would hold back the rest of the request's queue.
+	// The queue that has used the least time goes first. While a request runs, its queue is charged the estimate. The
+	// estimate follows the durations of recent requests, so it is far too high after a stall. Without the cap, such a
+	// charge would hold back the other requests in the queue.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -72,7 +73,8 @@ type fairQueues struct {
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
 	// now is the virtual clock. Virtual time measures service received, in seats times duration. The clock follows the
-	// queue that was served last. A queue that was empty starts no earlier than now, so it cannot save up credit.
+	// queue that was served last. A queue that was empty starts no earlier than the clock's value, so it cannot save up
+	// credit.
 	now time.Duration
 	// latest is the highest virtual start time (queue.start) that any queue has had.
 	latest time.Duration
@@ -81,7 +83,7 @@ type fairQueues struct {
 	arrivals uint64
 }
 
-// queueCharge records the estimated cost of a request (seats times duration) that was charged to its queue. The charge
+// queueCharge records the estimated cost (seats times duration) that was charged to a queue for one request. The charge
 // is corrected when the request ends.
 type queueCharge struct {
 	queue   *queue // nil if the request was admitted without queueing

@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. A flow that
-	// floods the gate soon has no empty queue, so this room remains for the other flows.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. If a flow
+	// floods the gate, soon none of that flow's queues is empty. So the reserved bytes remain for the other flows.
 	reservedBytes = 16 << 20
 )
 

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the requests in h, which have just received their seats at one [gate]. A request passes up to two
-// gates in turn, so it may now have to wait at the second. The requests that have finished waiting, admitted or
+// Notify resumes the requests in h, which have just received their seats at one [gate]. A request goes through one or
+// two gates in turn, so it may now have to wait at the second. The requests that have finished waiting, admitted or
 // refused, are reported to the callback of [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {

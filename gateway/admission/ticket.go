@@ -78,8 +78,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 
 // Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
 //
-// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call can report
-// several tickets, so all tickets of a Limiter must use the same notify function.
+// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call of notify can
+// report several tickets, so all tickets of a Limiter must use the same notify function.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -99,8 +99,8 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 // REQUIRES: the ticket has been passed to Enqueue's callback.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
-// Cancel ends the wait after a timeout or a cancellation. It returns false if the request was already admitted or
-// refused. In that case Enqueue's callback still receives the ticket.
+// Cancel ends the wait of a request that has timed out or been canceled. It returns false if the request was already
+// admitted or refused. In that case Enqueue's callback still receives the ticket.
 func (t *Ticket) Cancel(timedOut bool) bool {
 	var h Handoff
 	defer h.Notify()

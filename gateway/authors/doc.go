@@ -13,8 +13,8 @@
 //     rules the request out. So if two requests fit equally well, both senders are shown.
 //  4. Author.Exact marks a strong match. It is set only if the response to the request identifies the new version or
 //     the deleted object.
-//  5. A patch that changes nothing returns another request's version. So a patch needs more evidence to be Exact:
-//     normally, the object's managedFields must show the patch's field manager and time.
+//  5. A patch that changes nothing returns the existing version, which another request wrote. So a patch needs more
+//     evidence to be Exact: normally, the object's managedFields must show the patch's field manager and time.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

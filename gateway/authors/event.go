@@ -192,8 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// For a delete, ?dryRun counts only if the request has no body. The event shows none, but the audit policy may omit
-	// bodies. A recorded response proves that the policy keeps them, so only then is this surely a dry run.
+	// For a delete, ?dryRun counts only if the request has no body. The event shows no body, but the audit policy may
+	// omit bodies. A recorded response proves that the policy keeps bodies, so only with such a response is the request
+	// surely a dry run.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

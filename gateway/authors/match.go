@@ -243,13 +243,13 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchDeletionMark judges whether the delete request r made a change after which the object still exists. Typically
-// the request has only set deletionTimestamp, because the object has finalizers or a grace period.
+// matchDeletionMark judges whether the delete request r caused c, a change after which the object still exists.
+// Typically such a request has only set deletionTimestamp, because the object has finalizers or a grace period.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// We cannot tell whether this change set deletionTimestamp, because the current or the previous version is
-		// missing or unreadable.
+		// The current or the previous version is missing or unreadable, so we cannot tell whether deletionTimestamp was
+		// set by this change.
 		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
@@ -259,8 +259,9 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// A delete with a grace period of 0 writes twice: it marks the pod for deletion, and then removes it. The audit
-		// event has only the revision of the second write. This change may be the first write.
+		// A delete with a grace period of 0 writes twice: it marks the pod for deletion, and then removes the pod. The
+		// audit event has only the revision of the second write. The change being matched has a lower revision, so it
+		// may be the first write.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -276,8 +277,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 //
 // REQUIRES: selects has matched r's UID with the object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	// A listed object is recorded with its UID, but no revision. So r fits every version of the object, and only the
-	// previous version can show that the deletion begins here.
+	// For an object in such a response, the audit log stores the UID but no revision. So r fits every version of the
+	// object, and only the previous version can show that this change begins the deletion.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
@@ -285,15 +286,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Did r delete the object? It left the object marked for deletion and without finalizers. If there were
-		// finalizers before, r removed the last one, which deletes the object. If not, r may be an ordinary update.
+		// Did r delete the object? After r, the object was marked for deletion and had no finalizers. If it had
+		// finalizers before, r removed the last one, and so deleted the object. If it had none, r may be an ordinary
+		// update.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// A response with the deletion's revision is proof. Without it, two doubts remain:
-		//   - r may have been a dry run. An audit event with bodies would have shown that.
+		// If r's response has the deletion's revision, r certainly caused the deletion. Otherwise two doubts remain:
+		//   - r may have been a dry run. Only an audit event with bodies can rule that out.
 		//   - r may have deleted another object of the same name. A tombstone has no UID to compare, so only the
 		//     previous version can rule that out.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {

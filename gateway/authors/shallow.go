@@ -2,7 +2,8 @@ package authors
 
 import "io"
 
-// maxDepth is the nesting depth at which shallowReader discards content. The webhook reads no field that deep.
+// maxDepth is the nesting depth at which shallowReader discards content. The audit webhook needs no field at such a
+// depth.
 const maxDepth = 100
 
 // shallowReader reads JSON from r. It blanks out, with spaces, the contents of objects and arrays at depth

@@ -19,7 +19,7 @@ const (
 	revisionInterval = 5 * time.Minute
 )
 
-// Config configures Run. Set either Period or Revisions, but not both, to choose how much history is retained.
+// Config configures Run. Set either Period or Revisions, but not both, to choose which revisions a compaction keeps.
 type Config struct {
 	Period    time.Duration
 	Revisions int64

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// errOldMember means that the server lacks the Changes RPC. Its code is Unavailable, so that dial.First tries the next
-// endpoint.
+// errOldMember means that the server lacks the Changes RPC. The error's code is Unavailable, so that dial.First tries
+// the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
 // isDiverged reports whether err means that the requested [backup.Mark] is not in the cluster's sequence of revisions,
@@ -41,8 +41,9 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark asks a member whether the cluster still continues from the revision that m identifies. It fails if, for
-// example, the cluster has been restored since m was taken. Such a cluster reuses revision numbers (see [backup.Mark]).
+// checkMark asks a member whether the cluster still continues from the revision that the mark m identifies. The check
+// fails if, for example, the cluster has been restored since m was taken. Such a cluster reuses revision numbers (see
+// [backup.Mark]).
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -56,7 +56,8 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A one-off backup accepts a member without a quorum. A [Follower], which sets onBegin, does not (see isFatal).
+	// A one-off backup accepts a member that has no quorum. "backup follow" ([Follower]), which sets onBegin, does not
+	// (see isFatal).
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -126,8 +127,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 func (c *creator) isFatal(err error) bool {
 	// A one-off backup falls back to a full backup after any error, so nothing is fatal.
 	//
-	// For a [Follower] (c.onBegin is set), every error but diverged revisions is fatal. The member may just have no
-	// quorum, be a learner or run an older version. A full backup from it would needlessly start a new [backup.Line].
+	// A [Follower] (c.onBegin is set) falls back only if the revisions have diverged. Any other error is fatal, because
+	// it may just mean that the member has no quorum, is a learner or runs an older version. A full backup from that
+	// member would needlessly start a new [backup.Line].
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -191,9 +193,9 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// The name may be in use: a failed backup can leave segments (files of changes) behind. They might date from
-		// before a restore of the cluster. So reuse the name only if the member confirms that the cluster continues
-		// from them.
+		// The name of this [backup.Line] may be in use: a failed backup can leave segments (files of changes) behind.
+		// They might date from before a restore of the cluster. So reuse the name only if the member confirms that the
+		// cluster continues from them.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

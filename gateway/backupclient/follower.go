@@ -125,8 +125,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Prune after a successful backup, or if the disk is full. Do not prune after other failures, so that the next
-		// attempt can reuse the files that are already stored.
+		// Prune if the backup succeeded, or if it failed because the disk is full. Do not prune after other failures,
+		// so that the next attempt can reuse the files that are already stored.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -202,9 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last one is older than FullEvery. Measure its age in SteadyTime, which ignores
-		// jumps of the clock. That time is known only up to the newest backup, p. So add one interval for the time
-		// since p, and half an interval for jitter.
+		// Take a full backup if the last full backup is older than FullEvery. Measure its age in SteadyTime, which
+		// ignores jumps of the clock. SteadyTime is known only up to the newest backup, p. So add one interval for the
+		// time since p, and half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -232,8 +232,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// The backup's transfer is about to start, and may take long. Follow the changes after its revision right away,
-	// before the cluster can compact them.
+	// The backup's transfer is about to start, and may take long. Start right away to follow the changes since the
+	// backup's revision, before the cluster can compact them.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -36,8 +36,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// A missing Mark identifies a member of the old release c6eac26. That release does not report a lost quorum, so
-	// test for the quorum here.
+	// If head has no Mark, the member runs the old release c6eac26. That release does not report a lost quorum, so test
+	// for the quorum here.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -77,8 +77,9 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 // askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails, or if a restore
 // could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// After a compaction at exactly this revision, the member still hashes the versions that the compaction removed.
-	// The backup lacks them. Such a hash comes with an older compacted revision.
+	// If there was a compaction at exactly this revision, the member returns the hash from before the compaction. That
+	// hash covers versions that the backup lacks. Recognize it by its compacted revision, which is older than the
+	// backup's.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}
@@ -95,7 +96,7 @@ type receiver struct {
 
 	// chunk is the unread part of the last message.
 	chunk []byte
-	// left is the number of unread bytes in the current file, including chunk.
+	// left is the number of unread bytes in the current file, including those in receiver.chunk.
 	left int64
 }
 

@@ -145,8 +145,8 @@ func (s *segmenter) startOverLocked() {
 }
 
 // checkLine checks that the current [backup.Line] still has a backup, because segments cannot be restored without one.
-// Another writer may have pruned all of the line's backups. checkLine then stops storing segments and asks for a new
-// backup. If the repository cannot be read, it does nothing.
+// If another writer has pruned all of the line's backups, checkLine stops storing segments and asks for a new
+// backup. checkLine does nothing if the repository cannot be read.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
@@ -205,8 +205,9 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// While the cluster is idle, store a segment only once per idleInterval. head.To covers both keys and leases,
-	// because a mark includes a position in the member's lease journal. head.TablesSum covers users, roles and alarms.
+	// While the cluster is idle, store a segment only once per idleInterval. A change to keys or leases changes
+	// head.To, because this mark includes a position in the member's lease journal. A change to users, roles or alarms
+	// changes head.TablesSum.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}

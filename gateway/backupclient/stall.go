@@ -24,7 +24,7 @@ var (
 	errNotBegun = status.Error(codes.DeadlineExceeded, "timed out waiting for the member to begin the backup")
 )
 
-// recvInTime calls recv. If recv blocks for stallLimit, recvInTime calls cancel, which must unblock it.
+// recvInTime calls recv. If recv blocks for stallLimit, recvInTime calls cancel, which must unblock recv.
 func recvInTime[M any](recv func() (M, error), cancel context.CancelFunc) (M, error) {
 	return dial.Within(stallLimit, errStalled, recv, cancel)
 }

@@ -78,8 +78,9 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Very short or uneven gaps suggest manual backups, which do not predict the next one. Gaps are uneven if they
-	// differ by more than 10%. Allow some slack, because a member may record a backup up to sampleInterval late.
+	// Very short or uneven intervals between backups suggest manual backups, which do not predict the next one.
+	// Intervals are uneven if they differ by more than 10%. Allow some slack, because a member may record a backup up
+	// to sampleInterval late.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

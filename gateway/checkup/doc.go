@@ -1,6 +1,6 @@
 // Package checkup detects problems in a cluster and suggests remedies. The console's overview shows the result.
 //
-// Each member has a [Monitor]. It builds a [Report] on its member from the checks of /livez and /readyz, from the
+// Each member has a [Monitor], which builds that member's [Report] from the checks of /livez and /readyz, from the
 // file system, and from the metrics that the alerts in manifests/monitoring use. [Monitor.Cluster] collects the
 // reports of all members, and adds the findings that need a comparison: absent members, clock skew, lagging
 // members, and late backups. [Monitor.Run] also logs a warning when the disk is filling up.
@@ -10,7 +10,7 @@
 //  1. A member that sends no report causes a finding. So an empty list of findings means that every member
 //     has reported and is healthy.
 //  2. Findings contain no keys and no values: every user may see them.
-//  3. However many callers there are, a member asks the others at most once per freshFor.
+//  3. However many callers there are, a member asks the other members at most once per freshFor.
 //
 // A Monitor may be used concurrently. Call Run once.
 package checkup

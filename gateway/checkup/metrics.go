@@ -29,8 +29,8 @@ const (
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
 	// 99th percentile of an idle member.
 	fewOutliers = 2
-	// A certificate that expires within expiresSoon causes a warning. If it expires within expiresNow, the warning is
-	// urgent.
+	// A certificate that expires within expiresSoon causes a warning. If the certificate expires within expiresNow, the
+	// warning is urgent.
 	expiresSoon = 28 * 24 * time.Hour
 	expiresNow  = 48 * time.Hour
 )

@@ -3,9 +3,9 @@
 //
 // The gRPC server is either gateway/transport or grpc-go. The HTTP server is net/http.
 //
-// The gRPC server accepts every connection and asks its transport credentials for a handshake. The [Mux] acts as those
-// credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2, the Mux passes it
-// to the HTTP server. Otherwise the gRPC server keeps it, with or without TLS.
+// The gRPC server accepts every connection, and leaves the handshake to the server's transport credentials. The [Mux]
+// acts as those credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2, the
+// Mux passes it to the HTTP server. Otherwise the gRPC server keeps the connection, with or without TLS.
 //
 // Some clients offer both HTTP/2 and HTTP/1.1, such as curl, proxies, and gRPC clients built on net/http. They get
 // HTTP/2, and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds, but

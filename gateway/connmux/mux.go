@@ -33,7 +33,7 @@ var (
 type Config struct {
 	// TLS, if set, secures the connections accepted through Mux.Listener.
 	TLS *tls.Config
-	// OnlyGRPC is set if the gRPC server cannot also serve plain HTTP requests.
+	// OnlyGRPC is set if the gRPC server can serve only gRPC calls, and no other HTTP requests.
 	OnlyGRPC bool
 	// MaxConnections limits the connections across all listeners. MaxPending limits the connections whose protocol is
 	// not known yet.
@@ -56,7 +56,7 @@ type Mux struct {
 
 	onlyGRPC bool
 	// http2Conns holds the HTTP/2 connections that net/http serves, as a map from *tls.Conn to *conn. It is used only
-	// if the gRPC server cannot serve plain HTTP requests (Config.OnlyGRPC).
+	// if the gRPC server can serve nothing but gRPC calls (Config.OnlyGRPC).
 	http2Conns sync.Map
 
 	// limiter limits the number of connections. It also tracks the pending connections, which are still in their
@@ -145,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands the connection c to the HTTP server, which uses it through the second argument. It always returns an
-// error, which makes gRPC abandon its handshake.
+// passToHTTP hands the connection c to the HTTP server, in the form of the second argument, which wraps c. passToHTTP
+// always returns an error, so that gRPC abandons its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()

@@ -228,8 +228,8 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious sets change.before to the key's previous version, if the store still has that version. It is needed
-// because readByRevision loads only change.after.
+// loadPrevious sets change.before to the key's previous version, if the store still has that version. This step is
+// needed because readByRevision loads only change.after.
 func (c *console) loadPrevious(change *pair) error {
 	if change.before != nil || change.after.Version == 1 || change.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -315,7 +315,7 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 // at the top of the current page.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// The next page would start at the same revision, so it would repeat this page. Skip the remaining changes of
+		// The next page would start at the same revision as this page, and so repeat it. Skip the remaining changes of
 		// that revision, and show a warning.
 		p.Older, p.Partly = nextRev-1, true
 	}

@@ -237,7 +237,7 @@ func notFoundAt(h *historypb.Head, key string) error {
 	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
 }
 
-// historyEnded returns an error if the requested revision, h.From, is older than the start of the member's history. The
+// historyEnded returns an error if the member's history does not reach back to the requested revision, h.From. The
 // history then cannot tell whether a key existed at that revision.
 func historyEnded(h *historypb.Head) error {
 	if h.From >= h.Since {
@@ -301,7 +301,8 @@ type problem struct {
 	code    int
 }
 
-// capture stores err in p and returns nil if the user can correct the error. Otherwise it returns err unchanged.
+// capture handles an error that the user can correct: it stores err in p, and returns nil. It returns any other error
+// unchanged.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

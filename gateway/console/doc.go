@@ -1,6 +1,6 @@
 // Package console serves read-only pages for a browser. They show the condition of the members, the store's use
 // of space, its objects, and their changes. The pages share the listener of the operators' API
-// (gateway/operators), and load nothing from other sites. They get their data from that API, from the history,
+// (gateway/operators), and load nothing from other sites. The pages get their data from that API, from the history,
 // from gateway/search and from gateway/checkup.
 //
 // # Files

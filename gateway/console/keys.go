@@ -183,12 +183,13 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is the interval, in keys, at which the count of a folder checks the time limit. A folder with no more
-	// keys than this is always counted in full.
+	// fewKeys is how many of a folder's keys are counted between two checks of countTime. A folder with no more keys
+	// than this is always counted in full.
 	fewKeys = 250
 )
 
-// listCurrent lists the current keys. It does not read the values of keys inside folders.
+// listCurrent lists the current keys and folders (prefixes that end with a slash). It does not read the values of keys
+// inside folders.
 func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue
@@ -227,8 +228,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits the keys that listAt reads in vain. A subfolder needs only one row, so its other keys are skipped.
-// After this many, listAt starts a new read past the subfolder.
+// maxSkipped limits the keys that listAt reads in vain. One key is enough to list a subfolder, so listAt skips the
+// subfolder's other keys. After skipping maxSkipped keys, listAt starts a new read past the subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

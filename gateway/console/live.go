@@ -34,7 +34,7 @@ type livePage struct {
 	Of    string
 	Scope scope
 	changes
-	// All is set if the page also shows leases and events.
+	// All is set if the page also shows Kubernetes Leases and Events.
 	All bool
 	// Denied is set if the caller has no permission to read the selected keys.
 	Denied bool

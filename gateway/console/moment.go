@@ -46,8 +46,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: as the start of a period, that zero would be misread as the beginning of the history. Use [console.parseStart]
-// for a start.
+// NB: to parse the start of a period, use [console.parseStart] instead. As a start, the zero Moment means the beginning
+// of the history, not "now".
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -103,8 +103,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // same revision.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never reset t.Lacks, which means that the requested time is older than the history. Only the page's first read
-	// can detect this condition, because later reads ask for a revision instead of a time.
+	// t.Lacks is set if the requested time is older than the history. Never reset it: only the page's first read can
+	// detect this condition, because later reads ask for a revision instead of a time.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -43,8 +43,8 @@ type storePage struct {
 	HasPlots bool
 	Rows     []resourceRow
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. Their numbers are summed
-	// over all resources in Rows.
+	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. The statistics of each
+	// entry are summed over all resources in Rows.
 	Namespaces, Managers []v1alpha1.Share
 }
 

@@ -37,7 +37,7 @@ type Config struct {
 	AllowNoQuorum bool
 }
 
-// The keepalive settings are those of etcd's clients. They detect a server that has vanished.
+// The keepalive settings are those of etcd's clients. Keepalive pings detect a server that has vanished.
 const keepaliveTime, keepaliveTimeout = 30 * time.Second, 20 * time.Second
 
 // First returns the first connection for which onConnect succeeds. It tries the endpoints in order.
@@ -92,9 +92,9 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first tries each endpoint once, in order. For each, it connects, calls greetFn (logIn or ping), and then calls
-// onConnect. It returns the first connection on which both calls succeed. It also returns the endpoints that refused a
-// call because they are learners.
+// first returns a connection to the first endpoint that works. It tries each endpoint once, in order: it connects,
+// calls greetFn (logIn or ping), and then calls onConnect. Both calls must succeed. It also returns the endpoints that
+// refused a call because they are learners.
 func first(
 	ctx context.Context, cfg Config,
 	greetFn func(context.Context, Config, *grpc.ClientConn) (context.Context, error),

@@ -23,8 +23,8 @@ const (
 	Unchanged = "unchanged" // written with the same content
 )
 
-// Record describes a version for "history versions" and "history changes". Programs read its JSON, so fields
-// should only be added.
+// Record describes a version in the output of the commands "history versions" and "history changes". Programs read its
+// JSON, so fields may be added, but should not be changed or removed.
 type Record struct {
 	Revision int64             `json:"revision"`
 	Time     *time.Time        `json:"time,omitempty"`

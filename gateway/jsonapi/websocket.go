@@ -20,7 +20,7 @@ import (
 // response is sent back as a message.
 
 const (
-	// A browser cannot set headers on a WebSocket. It sends its token in a cookie instead, or by requesting the
+	// A browser cannot set headers on a WebSocket. So the browser sends its token in a cookie, or by requesting the
 	// subprotocol "Bearer, <token>".
 	webSocketCookie   = "token"
 	webSocketProtocol = "Sec-WebSocket-Protocol"

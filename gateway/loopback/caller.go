@@ -21,17 +21,18 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
+// forwardedKeys lists the metadata keys that OnBehalfOf passes on. The list must include every key that affects
 // authentication.
 //
-// For example, users.JSONHeader means "ignore my certificate, which may be a proxy's". If the header were dropped, the
-// inner call would run with the proxy's permissions.
+// For example, users.JSONHeader tells the server to ignore the client's certificate, which may be a proxy's. If the
+// header were dropped, the server's call to itself would run with the proxy's permissions.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// OnBehalfOf lets the server call itself as the client whose request it is serving in ctx. Use the returned context for
-// calls on [Loopback.Trusted]. They carry the client's token, certificate and address until release is called.
+// OnBehalfOf lets the server make calls to itself with the identity of the client whose request has the context ctx.
+// Use the returned context for calls on [Loopback.Trusted]. These calls carry the client's token, certificate and
+// address until release is called.
 func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {
@@ -62,9 +63,8 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// A client controls this call's metadata, so take only the client's address from it. Admission control needs
-		// the address to tell clients apart. Use the last address in X-Forwarded-For, which grpc-gateway has appended.
-		// The client can forge the earlier ones.
+		// A client can forge this call's metadata, except for the last address in X-Forwarded-For, which grpc-gateway
+		// has appended. So use only that address. gateway/admission needs it to tell clients apart.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

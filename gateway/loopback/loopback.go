@@ -50,7 +50,7 @@ func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 }
 
 // Trusted returns the connection for calls whose gRPC metadata comes from the server, not from a client. Only these
-// calls can assume a client's identity.
+// calls can run with a client's identity.
 func (l *Loopback) Trusted() (*grpc.ClientConn, error) { return l.dial(true) }
 
 // Untrusted returns the connection for calls whose metadata comes from a client.
@@ -80,7 +80,7 @@ func (l *Loopback) dial(trusted bool) (*grpc.ClientConn, error) {
 	return cc, nil
 }
 
-// Shutdown makes later calls of Trusted and Untrusted fail. Calls on existing connections continue.
+// Shutdown makes later calls of Trusted and Untrusted fail. RPCs on existing connections continue.
 func (l *Loopback) Shutdown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -28,12 +28,13 @@ const (
 	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
 	// longer has.
 	lostTTL = 3600
-	// spreadRevisions is how far past an oversized revision the user is advised to compact the source. The migration is
-	// free to use compacted revision numbers (see [gap]). So it can split one huge deletion over this many revisions.
+	// spreadRevisions is used in the advice for a revision that is too large to migrate: compact the source at that
+	// revision plus spreadRevisions. The migration is free to use compacted revision numbers (see [gap]). So it can
+	// then split one huge deletion over this many revisions.
 	spreadRevisions = 100
 )
 
-// errTooLarge means that a revision does not fit into one batch. It cannot be split, because a revision is atomic.
+// errTooLarge means that a revision does not fit into one batch. A revision is atomic, so it cannot be split.
 var errTooLarge = errors.New("the revision is too large to migrate")
 
 // sentBatch describes a batch in flight.
@@ -166,8 +167,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases keeps a batch from collecting too many lease grants and revocations. A batch is sent as several messages,
-// and only the first can carry them. So flushLeases sends the batch once they fill one message.
+// flushLeases sends the batch once its lease grants and revocations fill one message. A batch can be split into several
+// messages, but all grants and revocations must go into the first message.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -185,8 +186,8 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a [gap] lack some of the source's changes, so compact them before clients can read them. A gap
-	// can take several batches to fill. Each batch can compact only up to its own last revision.
+	// The revisions in a [gap] lack some of the source's changes, so compact these revisions before clients can read
+	// them. A gap can take several batches to fill. Each batch can compact only up to its own last revision.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

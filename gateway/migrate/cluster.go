@@ -103,7 +103,7 @@ const (
 	// connectLimit is the timeout for connecting to a member while there are other URLs left to try. It is shorter than
 	// gRPC's default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
 	connectLimit = 5 * time.Second
-	// maxTimeouts is how many times a call may time out before the attempt fails.
+	// maxTimeouts is how many times a call may time out before the migration attempt fails.
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
 	answerLimit = 2 * time.Minute
@@ -112,8 +112,8 @@ const (
 	scanLimit = 30 * time.Minute
 )
 
-// errSilent means that a member's stream has timed out. Its status code counts as transient (see isTransient). So the
-// migration tries again, with a different combination of source and destination member.
+// errSilent means that a member's stream has timed out. The error's status code counts as transient (see isTransient).
+// So the migration tries again, with a different combination of source and destination member.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
@@ -125,8 +125,8 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	// A retry is cheaper than failing the migration attempt. A failed attempt discards the queue of watched changes
-	// (see spool), and may require a new snapshot.
+	// Repeating one call is cheaper than letting the whole migration attempt fail. A failed attempt discards the queue
+	// of watched changes (see spool), and may require a new snapshot.
 	for n := 1; ; n++ {
 		err := restoreCode(call(ctx, method, req, reply, conn, opts...))
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {

@@ -42,7 +42,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
 		// The mismatch may be harmless. Restoring etcd with --bump-revision stores a dummy KeyValue with an empty key.
-		// etcd hashes it, but clients cannot see it, so it is not migrated. Hash a snapshot of the source without it.
+		// etcd hashes the dummy, but clients cannot see it, so it is not migrated. Hash a snapshot of the source, and
+		// leave the dummy out.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}
@@ -108,8 +109,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination first. A lease ends there only after it has ended at the source. So if the source still
-		// has the lease afterwards, the destination should have had it too.
+		// Read the destination first. A lease ends there only after it has ended at the source. So if the second read
+		// still finds the lease at the source, the first read should have found it at the destination.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed at the revision Compared. The final revision can be higher,
-	// because a lease that expires after the comparison deletes keys.
+	// Hash is the hash on which both clusters agreed at the revision in FinishResult.Compared. The final revision can
+	// be higher, because a lease that expires after the comparison deletes keys.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -57,8 +57,8 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// Fail, unless the error only means that a response was lost. In that case an attempt has finished the migration
-	// without learning so, and the retry got ErrFinished.
+	// Fail, unless the error only means that a response was lost. In that case one attempt finished the migration but
+	// got no response, and the next attempt got ErrFinished.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}
@@ -123,8 +123,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the source's users before catching up, because the fetch may need a slow snapshot download. A later
-	// download would delay the clients that are waiting to switch to the destination.
+	// Fetch the source's users before the destination catches up, because the fetch may need a slow snapshot download.
+	// Fetching them afterwards would delay the clients that are waiting to switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err

@@ -36,7 +36,7 @@ const (
 type gap struct {
 	batch *batch
 	// snapshotKeys maps the keys in the source's snapshot to their mod revisions at the end of the gap. The
-	// destination's other keys must be deleted. The map is nil once the deletions have been planned for the last time.
+	// destination's other keys must be deleted. gap.replan sets the map to nil after step 3.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
@@ -90,7 +90,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 }
 
 // plan schedules the deletion of the keys that the destination has but the snapshot lacks. The true revisions of these
-// deletions are unknown. So plan assigns them to revisions of the [gap] from g.nextRev on, a share to each.
+// deletions are unknown. So the deletions are spread over the revisions of the [gap], from g.nextRev on.
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {
@@ -99,8 +99,9 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// The source does not have these made-up tombstones, so they must not stay in the destination. The final compaction
-	// drops only those below g.end. Delete enough keys in each revision to be done by then, if possible.
+	// The planned deletions create tombstones that the source does not have, so the tombstones must not stay in the
+	// destination. The final compaction drops only those below g.end. Delete enough keys in each revision to finish
+	// below g.end, if possible.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -116,7 +117,7 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 }
 
 // replan recovers lost deletions. A delayed batch or a second migration may have written the same revisions first. The
-// destination then skips this migration's version of those revisions, including its deletions.
+// destination then skips this migration's changes at those revisions, including the deletions.
 //
 // replan brings the destination up to revision-1, lists its keys, and plans the remaining deletions. The new plan
 // starts at the given revision.

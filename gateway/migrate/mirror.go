@@ -106,8 +106,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Also retry if the destination demands a login. An attempt has no token if authentication was off when it
-		// connected, and finishing a migration can turn authentication on. The next attempt will log in.
+		// Also retry if the destination demands a login. A connection has no token if it was opened while
+		// authentication was off, and finishing a migration can turn authentication on. The next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -149,8 +149,8 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf chooses the destination URL for attempt n, so that the attempts try every pair of URLs. The attempts
-// cycle through the source URLs, and each cycle starts one destination further on.
+// destinationOf chooses the destination URL for attempt n, so that the attempts try every source URL with every
+// destination URL. The attempts cycle through the source URLs, and each cycle starts one destination further on.
 //
 // The result is an index, which the caller must reduce modulo the number of destination URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
@@ -264,7 +264,7 @@ func (m *mirror) begin(ctx context.Context) error {
 	}
 	if errors.Is(err, errTooLarge) {
 		// The error advises the user to compact the oversized revision away at the source. The saved snapshot would
-		// still contain it and make the next run fail too, so remove the snapshot.
+		// still contain that revision and make the next run fail too, so remove the snapshot.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {
@@ -329,7 +329,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
-	// "migrate finish" normally reports late writes, but it may have been killed before it could.
+	// "migrate finish" normally reports any writes to the source after the final revision. Check again here, because
+	// that command may have been killed early.
 	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -396,8 +397,8 @@ func (m *mirror) phase() Phase {
 	return CatchUp
 }
 
-// errSkipped means that etcd's watch has omitted revisions. Versions before 3.5.16 may do so during a compaction (etcd
-// issues 17529 and 18089).
+// errSkipped means that etcd's watch has omitted revisions. Releases of etcd before 3.5.16 may do so during a
+// compaction (etcd issues 17529 and 18089).
 const errSkipped = transientError("the source's watch has skipped revisions")
 
 // mirrorWatched sends the changes that are queued on disk (see [spool]) to the destination.

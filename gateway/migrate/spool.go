@@ -16,8 +16,8 @@ import (
 //
 // The queue is an unlinked file, because the backlog may outgrow memory while a snapshot is replayed.
 //
-// A record is a length (4 bytes), an arrival time (8 bytes of Unix nanoseconds), and a
-// WatchResponse.
+// The file is a sequence of records. Each consists of a length (4 bytes), an arrival time (8 bytes of Unix
+// nanoseconds), and a WatchResponse.
 type spool struct {
 	file *os.File
 	// news signals that there is something to read. Its capacity is 1.
@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// completeEnd is the file offset just past the last complete response. Any records after it belong to a fragmented
-	// WatchResponse that has not fully arrived, so they may end in the middle of a revision.
+	// completeEnd is the file offset just past the last complete response. Any data beyond this offset belongs to a
+	// fragmented WatchResponse that has not fully arrived, so the data may end in the middle of a revision.
 	completeEnd int64
 	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64

@@ -13,7 +13,7 @@ type CustomResource struct {
 	Scope         Scope
 }
 
-// String returns the name by which kubectl knows the resource. It is also the name of the resource's
+// String returns the name by which kubectl knows the resource. This is also the name of the resource's
 // CustomResourceDefinition.
 func (c CustomResource) String() string { return c.Plural + "." + c.Group }
 
@@ -50,7 +50,8 @@ func convertCRDToV1(obj *unstructured.Unstructured) {
 		spec["versions"] = versions
 	}
 	delete(spec, "version")
-	// v1beta1 stores these fields once for all versions, whereas v1 repeats them in each version.
+	// The v1beta1 format stores these fields once for the whole CRD, whereas v1 repeats them in each entry of
+	// spec.versions.
 	for field, in := range map[string]string{
 		"validation": "schema", "subresources": "subresources", "additionalPrinterColumns": "additionalPrinterColumns",
 		"selectableFields": "selectableFields",

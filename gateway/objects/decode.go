@@ -38,7 +38,7 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// By identifies the encryption provider, its version and the key, as in aescbc:v1:key1.
+	// By identifies the encryption provider, its version and the name of the encryption key, as in aescbc:v1:key1.
 	By string
 }
 

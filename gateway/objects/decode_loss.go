@@ -82,8 +82,9 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		// Do not look for losses in a map of lists, such as map[string]ExtraValue. Protobuf wraps each list in an extra
-		// message. The Go type is a plain slice, so it does not show which fields of that message are known.
+		// Do not look for a [Loss] in a map of lists, such as map[string]ExtraValue. Protobuf wraps each list in an
+		// extra message. The list's Go type is a plain slice, so it does not show which fields of that message are
+		// known.
 		if typ.Elem().Kind() != reflect.Slice {
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)

@@ -64,7 +64,8 @@ func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	}
 }
 
-// RedactSecret replaces each value of a Secret by its length. It leaves other objects unchanged.
+// RedactSecret replaces each value in a Secret with a placeholder that shows the value's length. It leaves other
+// objects unchanged.
 func RedactSecret(obj *unstructured.Unstructured) {
 	fields := secretFields(obj)
 	forEachHidden(fields, func(in int, name string) {

@@ -35,8 +35,8 @@ const proxiedUser = "X-Remote-User"
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
 	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 
-// identify authenticates a request that bypasses kube-apiserver, and returns its caller. Both the API and the console
-// use it.
+// identify authenticates a request that bypasses kube-apiserver, and returns the request's caller. Both the API and the
+// console use this method.
 func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
@@ -65,9 +65,9 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request claims to come through a kube-apiserver, but no earlier authenticator has accepted it. This
-		// member does not trust that kube-apiserver, or has not loaded the authentication settings yet. Reject the
-		// request: its user is a Kubernetes user, and must not be mistaken for a user of the store.
+		// The request claims to come through a kube-apiserver, but no earlier authenticator has accepted the request.
+		// So either this member does not trust that kube-apiserver, or it has not loaded the authentication settings
+		// yet. Reject the request: its user is a Kubernetes user, and must not be mistaken for a user of the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

@@ -39,8 +39,9 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. It refuses a watch from an older
-// version as expired. firstVersion must exceed every version from before a restart, so that clients then list again.
+// newCollection returns a collection whose resource versions start at firstVersion. The collection refuses a watch from
+// an older version as expired. firstVersion must exceed every version from before a restart, so that clients then list
+// again.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }

@@ -118,8 +118,9 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// prevVer is the previous version in scan order, which is newest first within each key. So if it has the same key
-	// as v, it is the newer version that replaced v. It is a copy, and reuses its buffers to save allocations.
+	// prevVer is the previous version in scan order, which is newest first within each key. So if prevVer has the same
+	// key as v, prevVer is the newer version that replaced v. The variable holds a copy, and reuses its buffers to save
+	// allocations.
 	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)

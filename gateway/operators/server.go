@@ -45,13 +45,13 @@ type Source interface {
 type Config struct {
 	Source Source
 	// AcquireHistorySlot waits until the limit on concurrent reads of the history allows another one. The caller must
-	// call done after its read. gateway.Server implements it.
+	// call done after its read. gateway.Server implements this function.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
 	// Search finds current objects. search.Searcher.Find implements it.
 	Search gateway.SearchFunc
-	// Caller is the function that authenticates a request, such as gateway.Server.Caller.
+	// Caller is the function that authenticates a request. gateway.Server.Caller implements it.
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify checks the client certificate of a direct request, which is one that bypasses kube-apiserver.
 	Verify func(*http.Request) error

@@ -114,7 +114,8 @@ func (s *storage) isVisible(ctx context.Context, o object) bool {
 	return s.visible == nil || s.visible(ctx, o)
 }
 
-// selects reports whether an object matches the request's selectors. These objects never have labels.
+// selects reports whether an object matches the request's selectors. The objects that [storage] serves never have
+// labels.
 func selects(options *internalversion.ListOptions, o object) bool {
 	if options == nil {
 		return true
@@ -134,8 +135,9 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: SendInitialEvents normally calls for a bookmark after the initial events. But k8s.io/apiserver sets it by
-		// default, even for a client that allows no bookmarks, and then panics if it gets one.
+		// NB: SendInitialEvents normally calls for a bookmark after the initial events. But k8s.io/apiserver sets this
+		// option by default, even for a client that allows no bookmarks, and then panics if the watch delivers a
+		// bookmark.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

@@ -276,7 +276,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 }
 
 func moment(text string, now time.Time) (m member.Moment, err error) {
-	// Accept RFC 3339 times in the future, because a client's clock may be ahead.
+	// Accept an RFC 3339 time even if it lies in the future, because a client's clock may be ahead.
 	if m.Time, err = time.Parse(time.RFC3339, text); err == nil {
 		return m, nil
 	}
@@ -356,9 +356,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// the keys after it.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since tells the client from which revision the result is complete, but this read covers only one key.
-			// If that key has no history (h.Partly), Since is just the last compaction. That would be wrong for a query
-			// of all resources, so clear it.
+			// h.Since tells the client from which revision the whole result is complete, but this read covers only one
+			// key. If that key has no history (h.Partly), h.Since is just the revision of the last compaction. That
+			// value would be wrong for a query of all resources, so clear it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -36,7 +36,8 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares is how many resources, and how many namespaces, a response lists with their number of matches.
+	// maxShares limits the number of resources, and of namespaces, for which a response shows their share of the
+	// matches.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -123,8 +124,8 @@ type finder struct {
 	found   *searchpb.FindResponse
 
 	resources, namespaces tally
-	// These sizes are checked against maxResponseBytes and maxExplainedBytes. responseBytes counts the objects in the
-	// response. explainedBytes counts the values that were decoded for excerpts.
+	// responseBytes is the size of the objects in the response, and is checked against maxResponseBytes. explainedBytes
+	// is the size of the values that were decoded for excerpts, and is checked against maxExplainedBytes.
 	responseBytes, explainedBytes int
 	// ref is the parsed form of the current key.
 	ref ObjectRef

@@ -21,8 +21,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is how often Run polls the files and logs their errors. Polling is needed because some file systems
-// send no change notifications.
+// checkInterval is how often Run reloads the TLS files and logs any problem with them. Polling is needed because some
+// file systems send no change notifications.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.

@@ -15,8 +15,8 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the uploads in progress. They get three quarters of the memory for
-	// incomplete messages. The rest is for waiting uploads, which may each have sent streamWindow bytes already.
+	// maxUploadBytes limits the total size of the uploads in progress, to three quarters of maxIncompleteBytes. The
+	// last quarter is for waiting uploads, which may each have sent streamWindow bytes already.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
@@ -42,8 +42,9 @@ const (
 	// maxCharge is the most bytes that one answer counts toward maxUnreadBytes, however large the answer is. Otherwise
 	// one large list could use up that limit and delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit behind the soft limit maxUnreadBytes. The answer to a write can exceed the soft
-	// limit, because the write cannot be run again later. At the hard limit, errUnread replaces a large answer.
+	// maxOverdrawn is the hard limit behind the soft limit maxUnreadBytes. At the soft limit, a read's answer can be
+	// dropped and the read run again later. A write cannot be run again, so its answer can exceed the soft limit. At
+	// the hard limit, errUnread replaces a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -10,8 +10,8 @@ import (
 // This file limits the memory of unread answers. A client may start thousands of calls at once, and the size of an
 // answer is unknown until its handler has run. So the limit is checked when the answer is ready.
 //
-// If the answer to a read-only call does not fit, it is dropped. The call runs again once room is reserved for the
-// answer.
+// If the answer to a read-only call does not fit, the answer is dropped. The call runs again once room is reserved for
+// the answer.
 
 // A budget limits the memory held by a connection's unary answers that the client has not read yet. A connection has
 // one budget for each kind of answer: keptAnswers, fittingReads and wideReads. conn.mu guards the budgets.
@@ -26,10 +26,11 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These constants are the kinds of answers, and index conn.budgets. Each kind has its own memory [budget].
+// These constants are the kinds of answers, and serve as indexes into conn.budgets. Each kind has its own memory
+// [budget].
 //
-// Several clients may share a connection through a proxy. If one of them does not read its large lists, it fills only
-// the budget for wideReads. The other clients' writes and small reads go on.
+// Several clients may share a connection through a proxy. If one of them does not read its large lists, these lists
+// fill only the budget for wideReads. The other clients' writes and small reads go on.
 const (
 	// keptAnswers are short answers, and the answers of calls that are unsafe to repeat. If their memory [budget] is
 	// full, the server still queues them, but makes new calls wait.

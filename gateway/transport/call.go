@@ -177,10 +177,10 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// The method answer ends a unary call with a message or an error.
+// answer ends a unary call with a message or an error.
 //
-// The large message of a read-only call (see Config.Repeatable) is dropped if its [budget] for unread answers is full.
-// The call then stays open, and its handler runs again when the budget has room.
+// If the call is read-only (see Config.Repeatable), a large message is dropped when the connection's [budget] for
+// unread answers is full. The call then stays open, and its handler runs again when the budget has room.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

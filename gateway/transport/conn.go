@@ -89,8 +89,8 @@ type conn struct {
 	// pingedAt is the value of the coarse clock Server.ticks when a keepalive ping was sent. It is 0 if no ping awaits
 	// an answer.
 	pingedAt uint32
-	// lastAnswers keeps an [Answers] from listing this connection once per answer. Answers.Add sets it, and
-	// Answers.Send clears it.
+	// lastAnswers is the [Answers] that has most recently added this connection to Answers.conns. Further answers then
+	// need not add the connection again. Answers.Add sets the field, and Answers.Send clears it.
 	lastAnswers *Answers
 
 	sender
@@ -228,8 +228,8 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked gives back the call's share of the connection's limits on requests: its memory, and its turn to upload
-// or its place in the queue for one (see [uploads]).
+// releaseLocked gives back the call's share of the connection's limits on requests. The call gives up its memory, and
+// its turn to upload or its place in the queue for a turn (see [uploads]).
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0

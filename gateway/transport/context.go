@@ -107,8 +107,8 @@ func (x *callContext) end(err error) {
 	}
 }
 
-// keyProbe is a context that records the key passed to Value. findStreamKey uses it to learn grpc-go's private key for
-// the transport stream.
+// keyProbe is a context that records the key passed to Value. findStreamKey uses it to learn the unexported context key
+// under which grpc-go stores the transport stream.
 type keyProbe struct {
 	context.Context //nolint:containedctx // keyProbe is itself a context.
 	key             any

@@ -12,7 +12,7 @@ import (
 type deadlines struct {
 	// next is the time at which the timer fires. It is zero if the timer is not set.
 	next time.Time
-	// rest is the earliest time at which the calls may be scanned for expired deadlines again (see scanPause).
+	// rest is the end of the pause between two scans for expired deadlines (see scanPause).
 	rest    time.Time
 	timer   *time.Timer
 	stopped bool

@@ -45,7 +45,7 @@
 //  4. Header blocks are sent in the order in which they were encoded.
 //  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client
 //     can stop sending.
-//  6. The client gets a moment to read GOAWAY before the connection is closed. Closing a socket with unread
+//  6. The client gets a short time to read GOAWAY before the connection is closed. Closing a socket with unread
 //     input discards the output too.
 //  7. Draining a connection takes three steps (closing.go), so that no call is lost.
 //  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its

@@ -136,8 +136,8 @@ func (e *encoder) httpHeader(b []byte, stream uint32, status int, fields metadat
 // the values of content-type and grpc-message.
 const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes fit into a header list that contains md. The client sets the limit (RFC
-// 9113, section 6.5.2). Some clients close the connection if a list exceeds it.
+// headerRoomLocked returns how many more bytes fit into a header list that contains md. The client sets a limit on the
+// size of a header list (RFC 9113, section 6.5.2). Some clients close the connection if a list exceeds that limit.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {

@@ -58,7 +58,7 @@ type decoder struct {
 	entries int // number of entries
 	size    int // size of the table in bytes
 	maxSize int // upper bound on the table's size, in bytes
-	// recent caches literal fields by a hash of their encoding.
+	// recent is a cache of literal header fields, indexed by a hash of their encoding.
 	recent [recentSlots]*field
 
 	// fields holds the most recently decoded block, without grpc-timeout.
@@ -140,7 +140,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 		}
 		begun = true
 		if list += f.size(); list > maxList {
-			continue // Keep decoding, because later fields may change the table.
+			continue // Keep decoding, because later fields may change HPACK's dynamic table.
 		}
 		if f.kind == fieldTimeout {
 			d.timeout = f

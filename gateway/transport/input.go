@@ -23,8 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. So an idle connection holds no
-	// pooled buffer. When a read fills idleBuffer, its size doubles, up to maxIdleBuffer.
+	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It saves an idle connection
+	// from holding a pooled buffer. idleBuffer doubles in size whenever a read fills it, up to maxIdleBuffer.
 	idleBuffer []byte
 }
 
@@ -47,7 +47,7 @@ func (in *input) take() {
 	}
 }
 
-// release returns the buffer to the pool if it is empty.
+// release returns the buffer to the pool if the buffer is empty.
 func (in *input) release() {
 	if in.buffer != nil && in.from == in.to {
 		in.pool.Put(in.buffer)
@@ -63,8 +63,8 @@ func (in *input) unparsed() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives. It invalidates all slices of earlier input. Because it may block, the caller
-// must first start every call whose request is complete.
+// next blocks until more input arrives. It invalidates all slices of earlier input. Before calling next, start every
+// call whose request is complete, so that these calls do not wait for more input.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

@@ -75,7 +75,7 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	// The client widens its windows if it receives 42 KiB between a probe and its ack. probeBytes is less than that, so
-	// the delay does not keep the windows from growing.
+	// delaying the ack does not keep the windows from growing.
 	probeBytes = 32 << 10
 )
 

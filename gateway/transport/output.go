@@ -16,10 +16,10 @@ const (
 // piece is a part of a message that is to be sent.
 type piece struct {
 	data []byte
-	// buffer, if not nil, is freed when the piece has been written or dropped.
+	// buffer, if not nil, is freed when piece.data has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if the start of the piece was sent in an earlier frame. That frame might not be written yet,
-	// so buffer must not be freed until it is.
+	// isRemainder is set if piece.data is the rest of some data whose start went into an earlier frame. piece.buffer
+	// must not be freed until that frame has been written.
 	isRemainder bool
 }
 
@@ -39,7 +39,7 @@ func freeAll(ps []piece) {
 // reference is a [piece] of a message that is written from its own memory, without being copied into output.b.
 type reference struct {
 	piece
-	// at is the offset in output.b at which the piece is inserted when the output is written.
+	// at is the offset in output.b at which piece.data is inserted when the output is written.
 	at int
 }
 
@@ -53,8 +53,9 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p.data to the next write, and frees p.buffer once it is no longer needed. With forceCopy, even large data
-// is copied. Adding a piece without data is a way to keep its buffer alive until after the write.
+// add appends p.data to the next write, and frees p.buffer once it is no longer needed. Large data is normally
+// referenced instead of copied, unless forceCopy is set. Adding a piece without data is a way to keep its buffer alive
+// until after the write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

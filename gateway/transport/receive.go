@@ -423,7 +423,8 @@ func (c *conn) beginLocked(s *Call) bool {
 		s.refuseLocked()
 		return false
 	case c.budgets[keptAnswers].full():
-		// The client has too many unread answers. resumeLocked starts the call when there is room again.
+		// The connection holds too many answers that the client has not read. Postpone the call: resumeLocked starts it
+		// when the budget has room again.
 		c.postponeLocked(s, &c.budgets[keptAnswers])
 		return false
 	}

@@ -50,10 +50,11 @@ type sender struct {
 	// sentSincePing is set if a call has sent anything since the client's last ping.
 	sentSincePing bool
 	// probePending is set while the server owes an ack for grpc-go's [windowProbe] ping. Each ack lets the client ping
-	// again, so the server holds it back until it has sent probeBytes, or until the next tick.
+	// again, so the server delays the ack until probeBytes have been sent since the previous ack, or until the next
+	// tick.
 	probePending bool
 	// probeAckEnd is the number of bytes of output up to and including the last ack of a [windowProbe] ping. The next
-	// ack is due probeBytes later.
+	// ack is due once the output has grown by another probeBytes.
 	probeAckEnd int64
 	corks       corks
 
@@ -89,9 +90,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the pending output now, ahead of the calls that wait in c.line.
-// While calls are waiting, a new call may fill the output only up to maxOutput/2. This keeps new calls from starving
-// the waiting calls.
+// maySkipLineLocked reports whether a call may add to the pending output without waiting for its turn in the queue
+// c.line. While calls are waiting there, a new call may fill the output only up to maxOutput/2. This keeps new calls
+// from starving the waiting calls.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -219,7 +220,8 @@ func (c *conn) flushSoon() {
 }
 
 // flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. If a
-// layer such as TLS wraps the socket, flush may block on a small write, and hands a large write to a new goroutine.
+// layer such as TLS wraps the socket, any write may block. flush then takes that risk for a small write, but hands a
+// large write to a new goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.

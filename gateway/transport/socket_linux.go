@@ -84,7 +84,7 @@ func (s *socket) tryRead(fd uintptr) bool {
 // backlog measures the bytes that were written to a socket and have not reached the client.
 type backlog struct{ raw syscall.RawConn }
 
-// newBacklog finds the socket of a connection, even beneath TLS.
+// newBacklog returns the [backlog] of a connection's socket. It finds the socket even beneath TLS.
 func newBacklog(nc net.Conn) backlog {
 	for {
 		if sc, ok := nc.(syscall.Conn); ok {

@@ -49,7 +49,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
 	}
-	return min(s.queued, maxCharge) // One huge message must not use up the limit on its own.
+	return min(s.queued, maxCharge) // One huge message must not use up maxUnreadBytes on its own.
 }
 
 // unreadForLocked returns the time since the client last read any of the call's data, in ticks of the coarse clock
@@ -60,7 +60,7 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
-		// Some of the sent data has not reached the client yet. Do not count this time as a stall: the client cannot
+		// Some of the sent data has not reached the client yet. Do not count the delay as a stall: the client cannot
 		// read data that is still on its way.
 		s.movedAt = now
 		return 0

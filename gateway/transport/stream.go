@@ -13,8 +13,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// incoming buffers the data of a stream until its handler reads it. It holds at most the stream's
-// window plus one message.
+// incoming buffers a stream's data until the handler reads it. The buffer holds at most the stream's window plus one
+// message.
 type incoming struct {
 	call *Call
 
@@ -46,7 +46,8 @@ func (s *Call) openStream() {
 	s.drained = sync.NewCond(&s.conn.mu)
 }
 
-// put buffers the payload of a DATA frame. It returns false if the frame, with its padding, exceeds the window.
+// put buffers the payload of a DATA frame. It returns false if the frame, with its padding, exceeds the stream's
+// flow-control window.
 func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.mu.Lock()
 	in.window -= paddedLen
@@ -179,7 +180,7 @@ func (in *incoming) consumedLocked(n int) {
 		in.window += in.owedWindow
 		in.call.conn.grant(in.call.id, in.owedWindow)
 		in.owedWindow = 0
-		go in.call.conn.flush() // A write under in.mu would block the connection's reader.
+		go in.call.conn.flush() // Writing to the socket while in.mu is held would block the connection's reader.
 	}
 }
 
@@ -280,8 +281,8 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier reports whether a stream can send without blocking. A Server's streams implement it. A handler with a send
-// timeout can use it to avoid starting a needless timer.
+// Readier is a stream that can report whether a send would block. A Server's streams implement Readier. A handler with
+// a send timeout can call Ready to avoid starting a needless timer.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

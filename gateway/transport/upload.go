@@ -98,8 +98,9 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Ask for one byte more than the message needs, so that the server can detect and reject a second message. Without
-	// the extra byte, flow control would block that message, and the call would hang.
+	// Make the flow-control window one byte wider than the message needs, so that the server can detect and reject a
+	// second message. Without the extra byte, the client could not begin to send the second message, and the call would
+	// hang.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -122,12 +123,13 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The request needs a wider flow-control window, and calls take turns to get one (see [uploads]).
+	// The request needs a wider flow-control window. Such requests are granted their windows in turns (see [uploads]).
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
 	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
-		// Join the queue only now that half of the window is used. Until then, the client could send without a turn.
+		// Join the queue only once half of the stream's window is used. Before that, the client can send without a
+		// turn.
 		s.uploadElem = u.waiting.PushBack(s)
 	}
 	return true

@@ -113,9 +113,9 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 }
 
 // Check identifies the caller and checks its permission with the given [Rule]. It checks once, against this member's
-// users and roles, which may be stale. ([Authority.Write] also has the store confirm that they are current.)
+// users and roles, which may be stale. ([Authority.Write] also asks the store to confirm that they are current.)
 //
-// Use Check for requests that return only local data, and where etcd settles for a local check too.
+// Use Check for requests that return only local data, and for requests that etcd also checks only locally.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -142,8 +142,8 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read calls fn if the rule permits the read. As in [Authority.Write], fn returns evaluate.ErrRecordsChanged if the
-// users have changed since the check. Read then checks again, and calls fn again.
+// Read calls fn if the given [Rule] permits the read. As in [Authority.Write], fn returns evaluate.ErrRecordsChanged if
+// the users have changed since the permission check. Read then checks again, and calls fn again.
 //
 // NB: fn must not return that error after it has sent anything to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {

@@ -142,7 +142,7 @@ func (a *Authority) commonName(ctx context.Context) (string, bool) {
 		return "", false
 	}
 	p, ok := peer.FromContext(ctx)
-	// As in etcd, ignore the certificate of a JSON call. It may belong to a proxy.
+	// As in etcd, ignore the certificate of a JSON call. That certificate may belong to a proxy.
 	if !ok || len(metadata.ValueFromIncomingContext(ctx, JSONHeader)) > 0 {
 		return "", false
 	}

@@ -202,10 +202,10 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// This member's users and roles may be stale. Other reads notice that later and retry, but a stream cannot be
-	// retried once it has begun. So fetch the latest users now, unless the read is serializable.
+	// This member's users and roles may be stale. Other reads detect stale users afterwards and retry, but a stream
+	// cannot be retried once it has begun. So fetch the latest users now, unless the read is serializable.
 	//
-	// A member without users skips the fetch. RecheckStream covers the case that some appear.
+	// A member without users skips the fetch. If users appear later, RecheckStream checks the caller's permission.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -217,8 +217,9 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 
 // RecheckStream completes the check of CheckStream. Call it before each message of a streamed range.
 //
-// A member that knows no users admits every stream, although it may only be lagging. If users have appeared since,
-// RecheckStream checks the caller's permission. It ignores all other changes to users and roles.
+// A member that knows no users admits every stream. But that member might be lagging, and users might exist. If users
+// have appeared since CheckStream ran, RecheckStream checks the caller's permission. It ignores all other changes to
+// users and roles.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

@@ -20,10 +20,10 @@ import (
 //     The revision gets its own [segment] of the window.
 //  2. The hub deliberately makes the watchers of the deleted ranges fall behind, and loads the events in the
 //     background. If no watcher is affected, it releases the view instead.
-//  3. These watchers catch up from the window. At the bulk delete they wait for its events, while their streams serve
-//     other watchers. They share the events until the revision leaves the window.
-//  4. If the events exceed Config.MaxRevisionBytes, they are not kept. Each watcher then reads its own from the store
-//     (large_revision.go).
+//  3. The affected watchers catch up from the window. At the bulk delete they wait for its events, while their streams
+//     serve other watchers. The affected watchers share the events until the revision leaves the window.
+//  4. If the events exceed Config.MaxRevisionBytes, they are not kept. Each watcher then reads its own events from the
+//     store (large_revision.go).
 
 // view is a pinned read view of one revision's changes; see Source.ChangesAt.
 type view struct {
@@ -125,8 +125,8 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the pending bulk deletes whose revisions the hub has reached. If a bulk delete affects a
-// watcher, resolveBulks loads its events. Otherwise it releases the bulk delete's read view.
+// resolveBulks handles the pending bulk deletes whose revisions the hub has reached. It loads the events of each bulk
+// delete that affects a watcher, and releases the read views of the other bulk deletes.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return
@@ -245,15 +245,16 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 // bulkOf returns seg's bulk delete if the caller has yet to read it, or else nil. batches holds the caller's unread
 // batches of seg.
 func bulkOf(seg *segment, batches []batch) *bulk {
-	// Without a published batch, reading seg.bulk could race with window.publish.
+	// Read seg.bulk only if the caller has seen a published batch of seg. Otherwise the read could race with
+	// window.publish.
 	if len(batches) == 0 {
 		return nil
 	}
 	return seg.bulk
 }
 
-// readBulk adds a bulk delete's events to the watcher's next delivery. ok is false if it cannot do so now: the delivery
-// is full, the events are still being loaded, or they are so large that they need [Stream.ReadLarge].
+// readBulk adds a bulk delete's events to the watcher's next delivery. It returns false if the events cannot be added
+// now: the delivery is full, the events are still being loaded, or they are so large that they need [Stream.ReadLarge].
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):

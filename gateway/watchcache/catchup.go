@@ -49,8 +49,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if w wants PrevKv, and a compaction has removed it for an event that was
-// just read. Otherwise it returns 0.
+// lostPrevious returns the compacted revision if w wants PrevKv, and an event that was just read has lost its previous
+// value to a compaction. Otherwise it returns 0.
 //
 // After such a loss, the caller must end the watch as compacted. etcd does the same with a watch that has fallen behind
 // a compaction.
@@ -97,7 +97,8 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 
 // fullAt reports whether the current chunk of events is full, and must end between prevRevision and revision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// A chunk may exceed its limits, because a revision is never split. It counts as full only between two revisions.
+	// A chunk may exceed its limits, because a revision is never split. The chunk counts as full only between two
+	// revisions.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
@@ -114,8 +115,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which it pays to sort the events of a [segment] by key. Each
-// watcher can then look up its keys instead of scanning the whole segment.
+// minLaggingForSort is the number of lagging watchers at which it pays to sort the events in each part ([segment]) of
+// the hub's window by key. Each watcher can then look up its keys instead of scanning all events of that part.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
@@ -126,7 +127,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
-		next = max(next, p.seg.base+1) // Skip to the start of the segment. The skipped revisions have no events.
+		next = max(next, p.seg.base+1) // Skip to the start of p.seg. The skipped revisions have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {

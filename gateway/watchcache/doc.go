@@ -1,6 +1,6 @@
 // Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in gateway/doc.go). It also
-// keeps the objects of listed resources, for reads. The storage calls [Hub.Publish], gateway/watch_stream.go calls
-// [Stream.Next], and reads pass through [Hub.CachingReader].
+// keeps the objects of listed resources, for reads. The storage layer calls [Hub.Publish], gateway/watch_stream.go
+// calls [Stream.Next], and reads pass through [Hub.CachingReader].
 //
 //	applier ── Publish ──> resources           each resource's event buffer and objects
 //	                         v
@@ -48,7 +48,7 @@
 //
 // # Invariants
 //
-// A revision passes three marks, in this order:
+// A revision passes three watermarks, in this order:
 //
 //	window.published  its events are in the window
 //	Hub.appended      its events are in the spans' logs

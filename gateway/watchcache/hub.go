@@ -57,10 +57,10 @@ type Config struct {
 	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
 	BufferSizes map[string]int
 	// MaxBytes limits the total size of the resources' event buffers, the cached objects, and the previous values
-	// (PrevKv) attached to events. Previous values take at most a quarter of it. The default is 256 MiB.
+	// (PrevKv) attached to events. Previous values take at most a quarter of MaxBytes. The default is 256 MiB.
 	//
-	// So that a small store needs little memory, events and previous values also have limits that grow with the store's
-	// size (see recentLimit).
+	// Events and previous values also have limits that grow with the store's size (see recentLimit), so that a small
+	// store needs little memory.
 	MaxBytes int64
 	// MaxPendingEvents limits the events that are buffered for each watched key or range (see [span]). If one revision
 	// has more events than that, watchers read it from the hub's window of recent events instead. The default is 1024.
@@ -77,8 +77,8 @@ type Config struct {
 	// ChunkRevisions limits the work that a watcher does in one step while it catches up. A step reads at most this
 	// many revisions from the store, or scans roughly this many events in the window. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes is the size of the largest revision that is loaded from the store in one piece. Stream.ReadLarge
-	// delivers larger revisions in parts. The default is 16 MiB.
+	// MaxRevisionBytes limits the size of a revision whose events are loaded from the store all at once.
+	// Stream.ReadLarge delivers a revision with more bytes in parts. The default is 16 MiB.
 	MaxRevisionBytes int
 }
 
@@ -172,8 +172,9 @@ type Hub struct {
 	// appended is the last revision that the hub has distributed from the window to the spans' logs.
 	appended int64
 	index    index
-	// wakePending is true while the hub has distributed events, but has yet to wake their watchers. Hub.fanned must not
-	// rise meanwhile. Streams report it as progress, and would skip these events (invariant 4 in doc.go).
+	// wakePending is true while the hub has distributed events, but has yet to wake their watchers. The revision
+	// Hub.fanned must not rise meanwhile, because streams report that revision as progress, and would skip these events
+	// (invariant 4 in doc.go).
 	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -247,8 +248,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Without watchers, wake the hub only once per [segment]. It must still move its read position, which would
-	// otherwise keep all old segments in memory.
+	// Without watchers, wake the hub only when the window gets a new [segment]. The hub must still move its read
+	// position, which would otherwise keep all old segments of the window in memory.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
 	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
@@ -449,8 +450,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance distributes up to about eventsPerPass new events to the spans, and reports whether more are waiting. The
-// caller must then call wakeStreams.
+// advance distributes up to about eventsPerPass new events to the spans, and reports whether more are waiting. In
+// either case, the caller must call wakeStreams afterwards.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -481,8 +482,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// h.appended may have risen since advance, if [Hub.join] skipped events while nothing was watched. No watcher needs
-	// a wake-up for those events, so h.fanned can include them.
+	// h.appended may have risen since the call of [Hub.advance], if [Hub.join] skipped events while nothing was
+	// watched. No watcher needs a wake-up for those events, so h.fanned can include them.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -524,8 +525,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// A bulk delete can end live delivery to a span, so the events collected so far must first reach the
-				// spans' logs. That happens after this loop. Leave the bulk delete to the next call.
+				// Leave the bulk delete to the next call, because it can end live delivery to a span. The events
+				// collected so far must be in the spans' logs by then, and they are appended only after this loop.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -565,7 +566,7 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim more logs than this call has added to the queue h.logs, so that the trimming keeps up.
+	// Trim the event logs of more spans than this call has added to the queue h.logs, so that the trimming keeps up.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -607,8 +608,8 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Keep skipToTailLocked from raising h.fanned. Until the watchers are woken, their streams would consider them up
-	// to date, and report progress past the skipped events.
+	// Keep skipToTailLocked from raising h.fanned. The idle watchers of the ended spans are not woken yet, so they
+	// still look up to date. If h.fanned rose, their streams would report progress past the dropped events.
 	h.wakePending = true
 	h.skipToTailLocked()
 }
@@ -636,7 +637,7 @@ func notify(idle []*Watcher, minRevision int64) {
 }
 
 // wakeAtRevision wakes s once Hub.fanned reaches revision, so that s can report that revision as progress. The hub
-// remembers only the lowest revision for each stream, so s must ask again after an earlier wake-up.
+// remembers only the lowest revision for each stream, so s must ask again if it is woken for a lower revision.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

@@ -81,7 +81,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// applyEvents brings the tree up to date with the resource's event buffer, so that the buffer can then drop those
+// applyEvents applies the new events in the resource's event buffer to the tree, so that the buffer can then drop those
 // events.
 func (o *objects) applyEvents() {
 	if !o.isLoaded() {
@@ -179,8 +179,8 @@ func (o *objects) forgetLocked(n int) {
 }
 
 // changesAfterLocked returns the data needed to roll the cached objects back to revision: the later events, in order,
-// and the version that each replaced. ok is false if some of it has been dropped, or if there are more than maxUndo
-// events.
+// and the version that each event replaced. ok is false if any of these events or versions has been dropped, or if
+// there are more than maxUndo events.
 //
 // REQUIRES: the objects are up to date (applyEventsLocked has succeeded).
 func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {

@@ -7,9 +7,9 @@ import "cmp"
 //   - R must be below every undelivered event.
 //   - R must be at least the highest revision that the client has seen (Stream.maxShown).
 //
-// Usually all events are delivered, and R is the hub's revision (Hub.fanned). Under constant load, there might never be
-// a valid R. If watcher A has received revision 15 while watcher B still waits for 11, R must be both at least 15 and
-// below 11. By the time B reaches 15, A has moved on.
+// Usually all events are delivered, and R is the hub's revision (Hub.fanned). But under constant load, some events
+// might always be undelivered, and there might never be a valid R. If watcher A has received revision 15 while watcher
+// B still waits for 11, R must be both at least 15 and below 11. By the time B reaches 15, A has moved on.
 //
 // So the stream sets a barrier, at 15 in this example: A pauses there until B has reached it too. The stream sets no
 // barrier while a watcher is catching up on old events, because that may take long.
@@ -43,7 +43,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	// Read the hub's revision before w.queued. The hub queues a watcher for new events first, and raises its revision
-	// afterwards. So in this order, no undelivered event goes unnoticed (invariant 4 in doc.go).
+	// afterwards. The reads here are in the opposite order, so no undelivered event goes unnoticed (invariant 4 in
+	// doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -58,8 +59,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 
 // Reached returns the revision to report as w's progress, if w is up to date and has reached minRevision.
 //
-// If ok is false, try again after calling Stream.Next, or when Stream.Wake fires. The hub wakes the stream when it
-// reaches minRevision.
+// If ok is false, try again after calling Stream.Next, or when Stream.Wake fires. Once the hub has reached minRevision,
+// it wakes the stream.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {

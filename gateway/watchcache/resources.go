@@ -36,11 +36,11 @@ const (
 	// objectsShare limits one resource's objects to Config.MaxBytes/objectsShare bytes when they are loaded. Afterwards
 	// they may grow to twice that size.
 	//
-	// Larger resources are not worth caching. Lists would need only a third less CPU time than with the store's block
-	// cache, and the memory use of a small store would more than double.
+	// Larger resources are not worth caching. If they were cached, lists would need only a third less CPU time than
+	// with the store's block cache, and the memory use of a small store would more than double.
 	objectsShare = 8
-	// unusedAfter protects the objects of recently read resources. A load may evict them only after this many
-	// consecutive cache hits on other resources.
+	// unusedAfter protects the objects of recently read resources. A resource's objects may be evicted for a newly
+	// loaded resource only after this many consecutive cache hits on other resources.
 	unusedAfter = 100
 )
 
@@ -133,10 +133,11 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Load the map once for both the lookup and the maxResources check, here and under the lock below.
+	// Use the same load of the map for the lookup and for the maxResources check. The second attempt below, under the
+	// lock, does so too.
 	//
-	// Between two loads, another goroutine could add this very resource and fill the map. The result would then be nil,
-	// and the resource's buffer would silently miss an event.
+	// If each had its own load, another goroutine could add this very resource in between, and fill the map. The result
+	// would then be nil, and the resource's buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -216,8 +217,10 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// invalidate drops the cached events and objects of each resource that the bulk delete b touches. They would be stale,
-// because a bulk delete's events never reach the resources' caches. REQUIRES: Hub.publishMu is held.
+// invalidate drops the cached events and objects of each resource that the bulk delete b touches. This cached data
+// would be stale, because a bulk delete's events never reach the resources' caches.
+//
+// REQUIRES: Hub.publishMu is held.
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -242,8 +245,9 @@ func (rs *resources) shrinkBuffers() {
 		if size <= limit {
 			return
 		}
-		// Free about a quarter of the limit or more, so that shrinking is rare. Skip the buffers that use at most half
-		// of an equal share. Together they hold at most half of the limit, so the others hold more than half.
+		// Skip the small buffers: those that use at most half of limit/len(all). Together they hold at most half of the
+		// limit, so the large buffers hold more than half. Halving the large ones thus frees about a quarter of the
+		// limit or more, which makes shrinking rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
@@ -274,7 +278,8 @@ func (rs *resources) evict(r *resource) {
 	r.objects.clear()
 }
 
-// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It never returns skip.
+// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It never returns the
+// resource that is passed as the argument.
 func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != skip && r.objects.isLoaded() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {

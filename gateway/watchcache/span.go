@@ -31,8 +31,8 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies it on entering that
-	// list, so that it can tell later whether it is still there.
+	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies the count on entering
+	// that list, so that the watcher can tell later whether it is still in the list.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
@@ -67,8 +67,8 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves the new events in sp.fresh to the span's log. It returns the watchers that were idle, because they now
-// have events to read. The hub's goroutine calls flush with Hub.mu held.
+// flush moves the new events in sp.fresh to the span's log. It returns the watchers that were idle, which now have
+// events to read. The hub's goroutine calls flush with Hub.mu held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -120,7 +120,8 @@ func (sp *span) dropUpTo(rev int64) bool {
 }
 
 // dropLocked drops the n oldest events from the span's log. A watcher that has not read them must then catch up by
-// itself. It notices this because its cursor is below sp.base, the sequence number of the oldest remaining event.
+// itself. The watcher notices the loss because its cursor is below sp.base, the sequence number of the oldest remaining
+// event.
 func (sp *span) dropLocked(n int) {
 	clear(sp.log[sp.head : sp.head+n])
 	sp.head += n

@@ -45,8 +45,8 @@ type Watcher struct {
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set while the stream knows of no unread events for the watcher. It is the stream's own view, so it stays
-	// set while the hub's notice of new events waits in Stream.inbox (see Watcher.queued).
+	// idle is set while the stream knows of no unread events for the watcher. The flag reflects only the stream's own
+	// view, so it stays set while the hub's notice of new events waits in Stream.inbox (see Watcher.queued).
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -66,8 +66,8 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is valid while the watcher is in the stream's inbox. The watcher has no unread events below this
-	// revision. Stream.mu guards it.
+	// queuedFrom is a revision below which the watcher has no unread events. The field is valid while the watcher is in
+	// the stream's inbox, and is guarded by Stream.mu.
 	queuedFrom int64
 }
 
@@ -140,8 +140,9 @@ type Stream struct {
 	// minProgress is the minimum revision that the stream must report in answer to the oldest pending progress request.
 	// It is 0 if no request is pending.
 	minProgress int64
-	// lastRequested was the current revision when the newest progress request arrived, so the answer must reach it. It
-	// is separate from Stream.minProgress, so that new requests cannot keep postponing the answer to an old one.
+	// lastRequested is the minimum revision that the stream must report in answer to the newest progress request: the
+	// current revision when that request arrived. The field is separate from Stream.minProgress, so that new requests
+	// cannot keep postponing the answer to an old one.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
@@ -163,7 +164,8 @@ type Stream struct {
 	// recent is a reusable buffer for a resource's cached events.
 	recent []*Event
 
-	// mu guards the fields below, Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is held.
+	// mu guards the fields below, and also Watcher.queued and Watcher.queuedFrom. No other lock is taken while it is
+	// held.
 	mu sync.Mutex
 	// inbox holds the idle watchers for which the hub has reported new events.
 	inbox []*Watcher
@@ -362,7 +364,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 	return More, nil
 }
 
-// check panics if d is out of order, or repeats a revision that was already delivered to w.
+// check panics if the events of d are not in revision order, or repeat a revision that was already delivered to w.
 func (w *Watcher) check(d *Delivery) {
 	last := w.lastDelivered
 	for _, e := range d.Events {
@@ -387,7 +389,7 @@ func (s *Stream) finishDelivery() {
 	}
 	s.dropEvents()
 	if cap(s.events) > 2*s.hub.cfg.ChunkEvents {
-		s.events = nil // Free a slice that has grown for a very large revision.
+		s.events = nil // Free a slice that has grown for a revision with very many events.
 	}
 }
 

@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// Resources that did not fit in the full cache have had their events ignored until now. If one of them gets a
-		// buffer later, that buffer must not claim to cover this time.
+		// The cache is full, so the events of resources that did not fit have been ignored. If such a resource gets an
+		// [eventBuffer] later, that buffer must start after the ignored events.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

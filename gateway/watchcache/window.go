@@ -23,8 +23,8 @@ type batch struct {
 // segment is a node in the linked list of recent events (the [window]). New events are appended to the last segment. A
 // reader needs a lock only to find its first segment, and then follows segment.next.
 type segment struct {
-	// base is the revision just before the segment. The segment's events are above base, and all earlier events are at
-	// or below it.
+	// base is the revision just before this part of the window. The events in segment.batches are above base, and all
+	// earlier events are at or below it.
 	base    int64
 	batches [segmentBatches]batch
 	// n is the number of elements of segment.batches that readers may use. It is final once segment.next is set.
@@ -34,15 +34,16 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment holds a bulk delete. The delete's revision is then the segment's only batch. Read bulk
-	// only after seeing segment.n > 0, because storing segment.n publishes this field.
+	// bulk is set if this [segment] of the window holds a bulk delete. The delete's revision is then the only element
+	// of segment.batches in use. Read this field only after seeing segment.n > 0, because storing segment.n publishes
+	// it.
 	bulk *bulk
 	// These fields count the bytes and events in this part of the window. A bulk delete's events are added later, when
 	// they are loaded (window.grow).
 	bytes, events int64
 }
 
-// keyedEvent is an event with its position in its segment.
+// keyedEvent is an event with its position in one [segment] of the window.
 type keyedEvent struct {
 	event *Event
 	place int
@@ -51,7 +52,8 @@ type keyedEvent struct {
 // keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
 type keyedEvents []keyedEvent
 
-// byKey returns the segment's events sorted by key. REQUIRES: seg.next is set, so the segment is complete.
+// byKey returns the events of this [segment] of the window, sorted by key.
+// REQUIRES: seg.next is set, so the segment is complete.
 func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
@@ -112,7 +114,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 
 // window buffers the recently published events of all keys, in revision order.
 type window struct {
-	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
+	// maxBytes and maxEvents limit the window, but the last two nodes of its linked list (see [segment]) are always
+	// kept.
 	maxBytes, maxEvents int64
 	// recent provides the window's soft size limit, which scales with the store's size. Above this limit, the window
 	// drops old events that have already been fanned out to watchers.
@@ -129,11 +132,11 @@ type window struct {
 	last *segment
 	// onEvents, if set, is called with events before they are published.
 	onEvents func(events []*Event)
-	// onBulk, if set, is called before a bulk delete is published. If the same batch has events, onEvents is called
-	// first.
+	// onBulk, if set, is called before a bulk delete is published. If events are published together with the bulk
+	// delete, onEvents is called first.
 	onBulk func(b *bulk)
 
-	// mu guards segments. It is held only briefly, and no other lock is taken meanwhile.
+	// mu guards the field window.segments. The lock is held only briefly, and no other lock is taken meanwhile.
 	mu       sync.Mutex
 	segments []*segment
 }
@@ -195,10 +198,10 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// The soft limit drops a segment only after the hub has left it.
+	// Exceeding the soft limit, w.limit(), drops a [segment] only after the hub has read past its end.
 	//
-	// NB: oldestEnd == w.fanned is too early. The hub has then read the whole segment, but Hub.pos may still point into
-	// it.
+	// NB: oldestEnd == w.fanned is not enough. The hub has then read the whole segment, but Hub.pos may still point
+	// into it.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
@@ -322,7 +325,7 @@ func (w *window) tail() (position, int64) {
 	return position{seg, n}, seg.batches[n-1].revision
 }
 
-// position is a read position in the [window]. It points just before batch i of a segment.
+// position is a read position in the [window]. It points just before seg.batches[i].
 type position struct {
 	seg *segment
 	i   int

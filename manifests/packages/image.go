@@ -23,8 +23,8 @@ import (
 // that the user is not root.
 const nobody = 65532
 
-// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like manifests/Containerfile,
-// the image contains no other program and does not run as root.
+// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like the image that
+// manifests/Containerfile builds, this image contains no program but pebbledash, and does not run as root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)

@@ -135,8 +135,8 @@ var compilers = map[string]compiler{
 	"arm64": {"aarch64-linux-gnu-gcc", "gcc-aarch64-linux-gnu libc6-dev-arm64-cross"},
 }
 
-// build compiles the program, statically linked and without symbols. All other settings match "make build", so the two
-// share a build cache.
+// build compiles the program, statically linked and without symbols. All other settings match "make build", so both
+// builds share a build cache.
 func (r *release) build(p *program) error {
 	p.binary = filepath.Join(r.work, "pebbledash-"+p.arch)
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-pgo=cmd/pebbledash/cpu.pgo", "-tags=static",

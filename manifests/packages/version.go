@@ -6,7 +6,8 @@ import (
 )
 
 var (
-	// These patterns match the output of "git describe": first for a commit after a tag, then for a tagged commit.
+	// These patterns match the output of "git describe". The first is for a commit after a tag, and the second for a
+	// tagged commit.
 	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )

@@ -42,7 +42,8 @@ func (p *Pool) Get(length int) *[]byte {
 	return &b
 }
 
-// Put returns a buffer to the pool. It drops the buffer if the pool does not keep that capacity.
+// Put returns a buffer to the pool. It drops the buffer if the buffer's capacity is not one of the sizes that the pool
+// keeps.
 func (p *Pool) Put(b *[]byte) {
 	if size := cap(*b); p.keeps(size) && size&(size-1) == 0 {
 		p.tiers[bits.TrailingZeros(uint(size))].Put(b)

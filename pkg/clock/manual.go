@@ -13,8 +13,8 @@ import (
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)
 type Manual struct {
-	// mu guards the fields below and the fields of every alarm. Code that holds mu takes no other lock, and never
-	// blocks on sending to a channel.
+	// mu guards the fields below and the fields of every timer and ticker (see [alarm]). Code that holds mu takes no
+	// other lock, and never blocks on sending to a channel.
 	mu  sync.Mutex
 	now time.Time
 	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.

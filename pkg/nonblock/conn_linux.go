@@ -31,7 +31,8 @@ type conn struct {
 	in, out direction
 }
 
-// direction holds the state of a read or a write, so that a call allocates nothing.
+// direction holds the state of a connection's reads or of its writes. Every call reuses this state, and so allocates
+// nothing.
 type direction struct {
 	op string
 	// wait runs its callback each time the socket is ready, until the callback returns true.

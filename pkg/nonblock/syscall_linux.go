@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// Tell the race detector that this write happens before the peer's read, which unix.Writev does not do. A dummy
-		// syscall.Write is enough: it synchronizes with all later reads, even though it fails.
+		// unix.Writev does not tell the race detector that this write happens before the peer's read. A dummy
+		// syscall.Write does: it synchronizes with all later reads, even though it fails.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

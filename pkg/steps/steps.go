@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// Each calls run once for every command of the datadriven test case d. The first command is d.Cmd. Every non-empty line
-// of d.Input is a further command.
+// Each calls the function run once for every command of the datadriven test case d. The first command is d.Cmd. Every
+// non-empty line of d.Input is a further command.
 func Each(t *testing.T, d *datadriven.TestData, run func(*testing.T, *datadriven.TestData)) {
 	t.Helper()
 	run(t, d)

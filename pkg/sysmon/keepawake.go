@@ -21,15 +21,15 @@ const (
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is how long each system call of [KeepAwake] blocks. It must be below 10 ms. After that time, the
-	// runtime's monitor thread takes the P away from the call and resumes the fast polling that KeepAwake is meant to
-	// prevent.
+	// holdMillis is how long each system call of [KeepAwake] blocks. It must be below 10 ms. If a call holds its P (a
+	// processor of Go's scheduler) for 10 ms, the runtime's monitor thread takes the P away. The monitor then resumes
+	// the fast polling that KeepAwake is meant to prevent.
 	holdMillis = 8
 )
 
-// KeepAwake saves the CPU time that the Go runtime's monitor thread spends on rapid polling after each wake-up. The
-// monitor goes to sleep only when all Ps (logical processors) are idle. So under moderate load, KeepAwake occupies one
-// P with a blocking system call. The monitor then stays awake, and backs off to slow polling.
+// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from going to sleep. Each time the monitor wakes
+// up, it polls rapidly; if it stays awake, it backs off to slow polling. The monitor goes to sleep only when all Ps
+// (logical processors) are idle. So under moderate load, KeepAwake occupies one P with a blocking system call.
 //
 // KeepAwake runs until ctx ends. writeCount must return the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {

@@ -43,8 +43,8 @@ const (
 	// ReadPointReceived is when the sequencer has told a read which revision to read at. This revision is the read
 	// point.
 	ReadPointReceived
-	// Ready is when this member has applied the revision that the request needs. For a read, that is the read point.
-	// For a forwarded write, it is the revision in the sequencer's answer.
+	// Ready is when this member has applied the revision that the request needs. A read needs the revision that it got
+	// at ReadPointReceived. A forwarded write needs the revision in the sequencer's answer.
 	Ready
 	Reading
 	Read

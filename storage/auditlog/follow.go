@@ -23,8 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a malformed cursor")
 
-// Outbox returns the next requests from this member's outbox, starting after the given cursor. The result begins with a
-// new cursor, to be passed to the next call.
+// Outbox returns a new cursor, followed by the audited requests that come after the given cursor in this member's
+// outbox. Pass the new cursor to the next call to get more.
 //
 // Other members call Outbox through [Config.Fetch] to copy the requests. The outbox holds only the requests that
 // kube-apiserver reported to this member, not those copied from other members.

@@ -25,9 +25,11 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
 	// Horizon returns the time at which a key's retained history begins. The log drops older requests for that key. If
-	// history is turned off for the key, Horizon returns a time in the future, so the log drops all its requests.
+	// history is turned off for the key, Horizon returns a time in the future, so the log drops all requests for the
+	// key.
 	Horizon func(key []byte) time.Time
-	// CatchUp is how long other members can copy an audit event that this member has received (see [Log.Outbox]).
+	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
+	// [Log.Outbox]).
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
@@ -79,7 +81,8 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the sequence number of the last entry in the outbox (see [Log.Outbox]). Only the writer uses it.
+	// sequence is the sequence number of the last entry in the outbox (see [Log.Outbox]). Once the log is open, only
+	// Log.writeQueue uses this field.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed

@@ -19,7 +19,7 @@ type Verb string
 const (
 	Create Verb = "create"
 	Update Verb = "update"
-	// Delete removes the object, or only marks it as being deleted.
+	// Delete is a delete request that has either removed the object, or only marked it as being deleted.
 	Delete Verb = "delete"
 	// Remove is a delete request that is known to have removed the object.
 	Remove Verb = "remove"
@@ -44,9 +44,9 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request certainly created Revision. Revision alone does not prove that, because an update
-	// that changes nothing returns an earlier writer's revision. The proof is a response whose resourceVersion differs
-	// from the one that the update specified.
+	// Wrote is set if this request certainly created Revision: the response's resourceVersion differs from the
+	// resourceVersion that the update specified. A nonzero Revision alone is no proof, because an update that changes
+	// nothing returns an earlier writer's revision.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`

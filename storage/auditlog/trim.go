@@ -20,7 +20,7 @@ const (
 	undatedEntries = 100
 )
 
-// maybeTrim trims the log if it may have outgrown its limit.
+// maybeTrim trims the audit log if that log may have outgrown Config.MaxBytes.
 func (l *Log) maybeTrim(ctx context.Context) {
 	if l.bytesSinceTrim.Load() > l.cfg.MaxBytes/8 {
 		l.tryTrim(ctx)
@@ -64,8 +64,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor or before [Config.Horizon], whichever is later. No
-// remaining request ended before oldest. Both floor and oldest are Unix times in minutes.
+// deleteBefore deletes the requests that ended before floor or before [Config.Horizon], whichever is later. It returns
+// a lower bound on the end times of the remaining requests. Both floor and the result are Unix times in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -89,8 +89,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that are older than Config.CatchUp, the time that other members have to copy
-// them. It also deletes those written before floor, the cutoff that trim chooses when the log is full.
+// trimOutbox deletes the outbox entries that are older than Config.CatchUp, the period in which other members can copy
+// them. It also deletes those written before floor, the cutoff that Log.trim chooses when the log is full.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -99,8 +99,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// An entry's number is max(now, previous+1). The clock was once far ahead, so the numbers no longer show the
-		// entries' age. Keep a fixed number of entries instead.
+		// An entry's number is max(now, previous+1). The last number lies far in the future, so the clock must have
+		// been wrong, and the numbers no longer show the entries' age. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

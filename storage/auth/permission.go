@@ -21,7 +21,8 @@ const (
 type Permission struct {
 	Type PermissionType `json:"type"`
 	Key  []byte         `json:"key"`
-	// End is the exclusive end of the range, or unboundedEnd. It is empty for a single key.
+	// End is the exclusive end of the range. It is empty for a single key, and equals unboundedEnd if the range has no
+	// upper bound.
 	End []byte `json:"end,omitempty"`
 }
 
@@ -80,7 +81,7 @@ func (s spans) merge() spans {
 	return merged
 }
 
-// endsBefore reports whether s ends before the given key, and leaves a gap between its end and that key.
+// endsBefore reports whether s ends before the given key, with a gap between s.end and that key.
 func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
 // contain reports whether s covers [key, end). If end is omitted or the range is empty, only key is checked.

@@ -34,8 +34,8 @@ const (
 // firstRevision is the auth revision of a State that was never changed.
 const firstRevision = 1
 
-// metaRow holds the table's global settings. Its JSON is part of the file format and should not be changed. The same
-// applies to User and Role.
+// metaRow holds the global settings in the auth table. The JSON form of metaRow is part of the file format and should
+// not be changed. The same applies to User and Role.
 type metaRow struct {
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`

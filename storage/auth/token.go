@@ -169,7 +169,8 @@ func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
 	if b[0] == versionOwn {
-		// The key is one member's own. Mix in the cluster's secret, so that deleting it invalidates the token.
+		// In this format, the signing key belongs to one member. Mix in the cluster's secret, so that deleting the
+		// secret invalidates the token.
 		mac.Write([]byte(secret))
 	}
 	return mac.Sum(nil)

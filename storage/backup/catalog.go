@@ -128,7 +128,7 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge the spans that s touches. Steps are sorted by their last revision, so there can be several. For
+		// Merge the spans that s touches. Steps are sorted by their last revision, so s can touch several spans. For
 		// example, backups at revisions 10 and 20 start two spans. A segment with revisions 11 to 25 then joins them.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
@@ -166,7 +166,7 @@ type Hole struct {
 
 // HoleAfter returns the range of missing revisions that follows the given span, or nil if there is none.
 //
-// REQUIRES: l.Spans returned the span.
+// REQUIRES: span is one of the results of l.Spans.
 func (l *Line) HoleAfter(span Span) *Hole {
 	h, segments := &Hole{From: span.To}, l.Segments
 	upTo := func(rev int64) int {
@@ -174,7 +174,7 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
 		// Ignore the segments that reach the next backup's revision. Prune may have kept them and removed all earlier
-		// segments. Such a gap is deliberate, and is not a hole.
+		// segments. The resulting gap is deliberate, so do not report it as a [Hole].
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -74,8 +74,9 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the revision of the next old version that has survived compaction. If [ChangesHead.Gap] is set, a
-// restore keeps these versions, and deletes all others that predate the change set. ok is false at the end of the list.
+// NextKept returns the next revision from the change set's list of old versions that have survived compaction. If
+// [ChangesHead.Gap] is set, a restore keeps the listed versions, and deletes all others that predate the change set. ok
+// is false at the end of the list.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

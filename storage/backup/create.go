@@ -29,7 +29,7 @@ type Creation struct {
 	Interval time.Duration
 
 	lock Lock
-	// stored maps the name of each object in files/ to its size.
+	// stored maps the name of each file under the repository's files/ directory to its size.
 	stored map[string]int64
 	// generations lets the new backup reuse the previous backup's files, under their existing names. It maps a file's
 	// checksum to the suffix of its name (see [File.Generation]).
@@ -68,16 +68,16 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// In a directory, locks never expire, so the lock alone keeps Prune away. A suffix would also keep older
-		// releases from reading the repository.
+		// In a directory, locks never expire, so the lock alone keeps Prune away. Add no suffix to the name, because
+		// older releases could then not read the repository.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// No manifest lists the new file yet, so it looks unused. Name it after the last finished backup, because
-	// [Repository.Prune] spares files with that ID.
+	// No manifest lists the new file yet, so the file looks unused. Use the ID of the last finished backup as the
+	// suffix, because [Repository.Prune] spares files with that suffix.
 	return c.Previous.ID
 }
 
@@ -90,8 +90,8 @@ func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
 		// A new backup reuses the files of the backup that is returned here. In a bucket, a Prune may still be running
-		// after its lock has expired. It spares the newest backup, but might delete an older one. So do not fall back
-		// to an older backup if a manifest is missing.
+		// after its lock has expired. That Prune spares the newest backup, but might delete an older one. So do not
+		// fall back to an older backup if a manifest is missing.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -257,8 +257,8 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// m shares files with c.Previous. A running Prune is certain to spare them only if c.Previous is the newest backup
-	// that it has seen. So fail if another process has added a newer one.
+	// m shares files with c.Previous. A running Prune is certain to spare these files only if that Prune has seen no
+	// backup newer than c.Previous. So fail if another process has added a newer backup.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

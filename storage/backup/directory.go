@@ -207,7 +207,7 @@ func (d *directory) Clean(context.Context) error {
 }
 
 // Lock uses flock, so a lock is released when its process exits. A ToPrune lock excludes all other locks, even those
-// of readers. A ToCreate lock also excludes other ToCreate locks.
+// of readers. Two ToCreate locks exclude each other.
 func (d *directory) Lock(_ context.Context, use LockPurpose) (Lock, error) {
 	var held flocks
 	if !d.flocks {

@@ -16,7 +16,7 @@ type Mark struct {
 	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.
 	Sum uint32 `json:"sum"`
 	// Lineage identifies the cluster and the sequence of revisions that Revision belongs to. Members create and check
-	// it. Clients treat it as opaque.
+	// the lineage. Clients treat it as opaque.
 	Lineage string `json:"lineage"`
 }
 

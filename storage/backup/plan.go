@@ -131,13 +131,13 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e has older data than other, although its backup is more recent. That happens if the backup
+// isBehind reports whether e has older data than other, although e's backup is more recent. That happens if e's backup
 // came from a lagging member. The result is false for different clusters.
 //
 // REQUIRES: the newest backup of e's [Line] was added after the newest backup of the other Line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision can also mean that the cluster was restored, and then e is the current state. So e must have an
-	// earlier time too.
+	// A lower revision alone does not prove a lag: the cluster may have been restored, and then e is the current state.
+	// So e's time must also be earlier than other.Time.
 	//
 	// The time of an Unconfirmed backup proves nothing: a member without a quorum can send stale data at any time. If
 	// no segment follows such a backup, the revisions alone decide.
@@ -222,9 +222,9 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval may be just a pause, so look for another step whose time is out of order. For example, let the
-	// interval be 10:00 to 15:00, and t be 10:07. An earlier step at 10:10 reveals a jump, and so does a later step at
-	// 10:05.
+	// A long interval between the two steps may be just a pause, not a jump. So look for a third step whose time is out
+	// of order. For example, let the interval be 10:00 to 15:00, and t be 10:07. An earlier step at 10:10 reveals a
+	// jump, and so does a later step at 10:05.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }

@@ -26,14 +26,15 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
-	// If the lock expires, other processes can add backups while Prune runs. These are safe, whatever the clocks show:
+	// If the lock expires, other processes can add backups while Prune runs. Prune does not damage these backups,
+	// whatever the clocks show:
 	//
-	//  1. Prune lists the repository, and then takes the lock. It gives up if a backup is running, or has finished in
-	//     between. So any new backup begins after the listing.
+	//  1. Prune lists the repository, and then takes the lock. Prune gives up if a backup is running, or has finished
+	//     between these two steps. So any new backup begins after the listing.
 	//  2. A new backup may reuse the files of the newest listed backup. Prune keeps these files.
 	//  3. The new backup's own files have a recent [File.Generation] in their names. Prune keeps them too.
 	//
-	// TestFrozenPrune freezes Prune before each of its requests to the store.
+	// TestFrozenPrune freezes Prune before each of its requests to the repository's storage.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -108,8 +109,8 @@ func (c *Catalog) isCurrent(name string) bool {
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
 }
 
-// checkPrunable returns an error if a Prune might remove something that is needed. stored maps the name of each file in
-// the repository to its size.
+// checkPrunable returns an error if a Prune might remove something that is needed. The argument stored holds the size
+// of each file in the repository, by name.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
 		// A manifest was listed, but could not be found when it was read. Do not prune: the manifest may still
@@ -118,9 +119,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	}
 	for _, id := range c.IDs {
 		// A backup with an unreadable manifest may be valid, and only need another encryption key or a newer release.
-		// So refuse to prune if the rule might keep it. Its ID gives its place in the order, but not the age that the
-		// time-based rules need. Pruning is thus safe only if Last is the sole rule, and that many readable backups are
-		// newer.
+		// So refuse to prune if the retention rules might keep such a backup. The backup's ID gives its place in the
+		// order, but not the age that the time-based rules need. Pruning is thus safe only if rule.Last is the sole
+		// rule, and at least rule.Last readable backups are newer.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)

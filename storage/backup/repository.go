@@ -32,7 +32,7 @@ const (
 // maxManifestBytes bounds the size of a manifest. It is enough for a million files.
 const maxManifestBytes = 256 << 20
 
-// Config describes the location and the key of a repository.
+// Config describes the location and the encryption key of a repository.
 type Config struct {
 	// Store holds the repository. If Store is nil, the repository is the directory Dir on FS.
 	Store Store
@@ -125,7 +125,7 @@ func (r *Repository) writeError(err error) error {
 	return fmt.Errorf("cannot write to repository %s: %w", r, err)
 }
 
-// readLabel reads the REPOSITORY file, and checks that r's key matches it.
+// readLabel reads the REPOSITORY file, and checks that r's encryption key matches the file.
 func (r *Repository) readLabel(ctx context.Context) error {
 	content, err := r.plain().read(ctx, labelName, maxLabelBytes)
 	if err != nil {

@@ -140,8 +140,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Two restores can reach the same state from different segments, and must return the same string. So describe the
-	// state by checksums of its leases and users, not by the names of the segments.
+	// Two restores can reach the same state from different segments, and Source must then return the same string for
+	// both. So describe the state by checksums of its leases and users, not by the names of the segments.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -172,7 +172,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	defer rs.replay.Drop()
 	for _, f := range increments {
 		// Fallback leases make up for lease changes that a restore misses (see leaseSet.fallback). Incremental backups
-		// are applied whole and in order, so the fallbacks from the previous one are no longer needed.
+		// are applied whole and in order, so the fallbacks from the previous backup are no longer needed.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -227,8 +227,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		rs.leases.addFallback(l)
 	}
 	// A cluster that was restored or replaced reuses revision numbers (see [Mark]). So check that the change set and
-	// the restored state agree on the checksum of from.Revision. If the change set starts right after that revision,
-	// its head has the checksum. Otherwise it contains the revision, and the checksum is computed below.
+	// the restored state agree on the checksum of from.Revision. If the set starts right after that revision,
+	// head.After has the checksum. Otherwise the set contains the revision, and the checksum is computed below.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

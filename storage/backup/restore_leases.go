@@ -12,8 +12,8 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback supplies the lease of a restored key if leaseSet.live lacks it. It collects the leases that change sets
-	// mention or remove, and is cleared before each incremental backup.
+	// fallback supplies a restored key's lease if that lease is missing from leaseSet.live. The map collects the leases
+	// that change sets mention or remove. The restore clears the map before applying each incremental backup.
 	//
 	// A key's lease can be missing from leaseSet.live in three cases:
 	//   - The restore stops in the middle of a [Segment].

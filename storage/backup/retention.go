@@ -14,8 +14,8 @@ type Retention struct {
 	// Within is the length of the period in which every point in time must stay restorable. The period ends at the
 	// newest backup.
 	Within time.Duration
-	// Hourly is the number of hours for which Prune keeps one backup, the last of the hour. It takes the most recent
-	// hours that have a backup. Daily and Weekly do the same for days and weeks.
+	// Hourly is the number of hours for which Prune keeps one backup, the last of the hour. Prune chooses the most
+	// recent hours that have a backup. Daily and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
@@ -24,8 +24,9 @@ const minInterval = time.Hour
 
 // nextSteadyTime returns the steady time of a backup that is added now, and the time since the previous backup.
 //
-// By the wall clock, a clock jump or a long pause could expire all backups at once. So retention measures ages in
-// steady time, which advances by at most expectedInterval per backup. Pass 0 if backups follow no schedule.
+// If retention measured ages by the wall clock, a clock jump or a long pause could expire all backups at once. So it
+// measures them in steady time, which advances by at most expectedInterval per backup. Pass 0 as expectedInterval if
+// backups follow no schedule.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -61,15 +62,16 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Stop at the first backup that neither rule.Last nor rule.Within needs. For Within, test the age of the backup
-		// that follows m: restoring any point in the last 24 hours needs one backup that is at least 24 hours old.
+		// Stop at the first backup that neither rule.Last nor rule.Within needs. For rule.Within, test the age of the
+		// next newer backup instead of m's age. For example, restoring any point in the last 24 hours needs one backup
+		// that is at least 24 hours old.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Keep the last backup of each [Line]: it may be the final copy of a cluster that was lost. It expires once it is
-	// older than all the backups chosen above.
+	// Keep the last backup of each [Line]: it may be the final copy of a cluster that was lost. But let that backup
+	// expire once it is older than all the backups chosen above.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {

@@ -146,7 +146,7 @@ func (r *Repository) putChanges(ctx context.Context, name string, changes io.Rea
 	return w, r.writeError(u.Commit())
 }
 
-// decodeChanges decompresses the stored object, and calls fn with a reader for its change set.
+// decodeChanges decompresses a stored file of changes, and calls fn with a reader for its change set.
 func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
 	z, ok := r.decoders.Get().(*zstd.Decoder)
 	if !ok {

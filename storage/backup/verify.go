@@ -39,7 +39,7 @@ type Verified struct {
 // backup, or at a [Hole] (a range of missing revisions).
 type Check struct {
 	Plan *Plan
-	// next is the next backup, at which the segments end. It is nil if they end without one.
+	// next is the next backup, at which this Check's segments end. It is nil if they do not end at a backup.
 	next *Manifest
 	// hole is the range of missing revisions that follows the last revision of Check.Plan, or nil.
 	hole *Hole
@@ -69,8 +69,9 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
-// Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares
-// hashes. It calls onResult for each backup. Verify returns an error only if ctx ends.
+// Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares its
+// hash with the expected ones (see [Verified]). It calls onResult for each backup. Verify returns an error only if ctx
+// ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
 	// replayedHashes maps a backup's ID to its expected hash. The expected hash is computed by restoring the
 	// previous backup and applying the stored changes that follow it.

@@ -145,7 +145,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// used is the least that a leaf page holds: a page, minus the fraction that may stay empty, minus a header.
+	// used is the minimum number of bytes that rows occupy in a leaf page: the page size, minus the fraction that may
+	// stay empty, minus a header.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	// Add one page to round up, and one because the last leaf may be almost empty.
@@ -254,8 +255,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full, so e starts a new one. A branch page needs two elements (minBranch), and e might be the
-		// last to arrive. So the new page borrows one element from the old one, which has one to spare.
+		// The page is full, so e starts a new page. A branch page needs two elements (minBranch), but e might be the
+		// last to arrive. So the new page borrows the last element of the old page, which has more than it needs.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key

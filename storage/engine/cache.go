@@ -38,11 +38,11 @@ type Cache struct {
 	memTables int64
 	// holders is the number of LimitGrowth calls whose release function has not been called yet.
 	holders int
-	// sizeBeforeHold is the cache's size when LimitGrowth took effect. The cache may still grow by maxHoldGrowth, and
-	// gives that back after the last release.
+	// sizeBeforeHold is the cache's size when LimitGrowth took effect. The cache may still grow by maxHoldGrowth. It
+	// shrinks back to sizeBeforeHold when Cache.holders drops to 0.
 	sizeBeforeHold int64
-	// unreserve releases the current reservation in Pebble's cache. limitLocked shrinks the cache by reserving part of
-	// its capacity.
+	// unreserve releases the part of Pebble's cache that limitLocked has reserved. Reserving capacity is how
+	// limitLocked shrinks the cache.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
@@ -86,8 +86,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// The last scan has ended. Shrink the cache to its earlier size. Otherwise repeated full scans would fill
-			// it.
+			// No scan is running any more. Shrink the cache to its size before the scans. Otherwise repeated full scans
+			// would fill the cache.
 			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}

@@ -23,9 +23,9 @@ type DB struct {
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint, which both take the read lock. No other
 	// lock is taken under replaceMu.
 	replaceMu sync.RWMutex
-	// replaceState describes the running Replace, if any. It is never nil, and the pointer changes whenever a Replace
-	// begins or ends. To detect a concurrent Replace without a lock, a reader loads the pointer before and after it
-	// opens a view.
+	// replaceState describes the running Replace, or points to a zero [replacement] if none is running. The pointer is
+	// never nil, and changes whenever a Replace begins or ends. To detect a concurrent Replace without a lock, a reader
+	// loads the pointer before and after it opens a view.
 	replaceState atomic.Pointer[replacement]
 }
 
@@ -115,8 +115,9 @@ func (d *DB) DeleteRange(lower, upper []byte, opts *WriteOptions) error {
 	return d.pebble.DeleteRange(lower, upper, opts)
 }
 
-// Ingest durably adds tables, and takes ownership of their files. Their rows override existing
-// ones. REQUIRES: the tables do not overlap.
+// Ingest durably adds SSTables, and takes ownership of their files. Their rows override existing rows.
+//
+// REQUIRES: the SSTables do not overlap.
 func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble.Ingest(ctx, paths) }
 
 // Excise atomically deletes the rows in [lower, upper). It also deletes the files that hold only such rows.

@@ -57,8 +57,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	// Rewrite the values of a key range once they are spread over more than this many blob files. [Open] raises this
 	// limit if the memtables are small.
 	//
-	// Lowering the limit from 80 to 20 doubles the database's CPU time under sustained puts of 1 KiB. It would not
-	// speed up range reads: each blob file is sorted by key, so they read it in order anyway.
+	// Lowering the limit from 80 to 20 doubles the database's CPU time under sustained puts of 1 KiB. A lower limit
+	// would not speed up range reads: each blob file is sorted by key, so a range read goes through it in order anyway.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -106,7 +106,7 @@ type Config struct {
 	// Flushed is called after each flush that made data durable. It must not
 	// block.
 	Flushed func()
-	// Stalls, if not nil, records write stalls. Clock measures their duration.
+	// Stalls, if not nil, keeps track of Pebble's write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
 	// Fatal is called when the disk has failed and the database cannot continue. It is required, and must not block.

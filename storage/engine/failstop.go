@@ -16,7 +16,7 @@ const blobSuffix = ".blob"
 //
 //   - A write, sync or close of a blob file fails. Pebble 2.1.7 dereferences nil (in sstable/blob.FileWriter.Close).
 //   - A sync of a directory fails. Pebble panics.
-//   - Any write fails during Open. Pebble tears down state that its flushes and compactions still use.
+//   - A write to any file fails during Open. Pebble tears down state that its flushes and compactions still use.
 //
 // failStop reports such a failure to Config.Fatal. It then blocks the failing goroutine forever, so that the write is
 // never taken as durable.
@@ -141,7 +141,8 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// alwaysFatal is set if a failure of this file is fatal even after Open has returned.
+	// alwaysFatal is set if an I/O error on this file is fatal at any time, and not only while the database is being
+	// opened.
 	alwaysFatal bool
 }
 

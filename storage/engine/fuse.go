@@ -16,8 +16,8 @@ type Fuse struct {
 	err       error // valid once the channel Fuse.blown is closed
 }
 
-// NewFuse returns a new [Fuse]. When the database first fails, the Fuse calls onFailure to convert the error. From then
-// on, Do and Err return the converted error.
+// NewFuse returns a new [Fuse]. When the database first fails, the Fuse passes the database's error to onFailure. From
+// then on, Do and Err return the error that onFailure returned.
 func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }

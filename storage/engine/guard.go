@@ -12,7 +12,7 @@ type Guard struct{ fatal chan error }
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.
 func NewGuard() *Guard { return &Guard{make(chan error, 1)} }
 
-// Fatal records a failure. Pass it as Config.Fatal or ReadConfig.Fatal.
+// Fatal records a failure. Pass this method as Config.Fatal or ReadConfig.Fatal.
 func (g *Guard) Fatal(err error) {
 	select {
 	case g.fatal <- err:

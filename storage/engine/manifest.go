@@ -78,7 +78,8 @@ type (
 	}
 )
 
-// shortManifest reads a manifest, and returns an equivalent one without the deleted files.
+// shortManifest reads a Pebble manifest, which logs the addition and deletion of files. It returns an equivalent
+// manifest that lists only the live files.
 //
 // The shorter manifest saves memory in Open. Pebble loads the metadata of every file in a manifest, even of
 // deleted files, and needs ten times the manifest's size to do so.

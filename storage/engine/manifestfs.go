@@ -29,8 +29,8 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once Pebble has opened the database. Manifests are shortened only until then, to speed up the
-	// start. Later only checkpoints read the manifest, and they need its real length.
+	// opened is set once Pebble has opened the database. Until then, [shortManifestFS.Open] shortens long manifests to
+	// speed up the start. Afterwards the manifest is read only for checkpoints, which need its real length.
 	opened atomic.Bool
 }
 

@@ -27,8 +27,8 @@ type ReadConfig struct {
 	longManifest int64 // if not 0, overrides the constant longManifest; only tests set it
 }
 
-// OpenReadOnly opens a database that no other process has open, and changes nothing. It replays the
-// write-ahead log into memory.
+// OpenReadOnly opens a database without changing its files. It replays the write-ahead log into memory. The database
+// must not be open in another process.
 func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: ReadConfig.Fatal must be set")
@@ -52,8 +52,8 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 	return newDB(db), nil
 }
 
-// CheckLevels reads the whole database, including shadowed rows. It returns an error if a block's
-// checksum is wrong or the tables are out of order.
+// CheckLevels reads the whole database, including shadowed rows. It returns an error if a block's checksum is wrong or
+// the sstables are in the wrong order.
 func CheckLevels(db *DB) error {
 	if err := db.pebble.CheckLevels(nil); err != nil {
 		return fmt.Errorf("engine: the database integrity check failed: %w", err)

@@ -12,13 +12,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// setTableOptions sets the table format, for both Pebble's tables and those of a TableWriter.
+// setTableOptions sets the format of sstables, both for those that Pebble writes and for those of a TableWriter.
 func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
 	// Use large files. With the default of 2 MiB, a flush makes many small blob files. Pebble rewrites values that are
-	// spread over too many of them (see valueSeparation), and so writes 1.2 times as much to disk.
+	// spread over too many blob files (see valueSeparation). So with the default, Pebble writes 1.2 times as much to
+	// disk.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -71,8 +72,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Pebble's value blocks store a key's older versions apart from its newest one. If Config.Packed is set, turn value
-	// blocks off, because the versions compress better when they are together.
+	// Pebble can store a key's older versions apart from the newest one, in "value blocks". Disable this feature if
+	// Config.Packed is set, because the versions compress better when they are together.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -94,7 +95,7 @@ func (t *TableWriter) Set(key, value []byte) error {
 // Size estimates the size that the table would have if it were closed now.
 func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }
 
-// Close ends the table and makes its content durable.
+// Close finishes the SSTable and makes its content durable.
 func (t *TableWriter) Close() error {
 	if err := t.w.Close(); err != nil {
 		return fmt.Errorf("engine: cannot finish writing an SSTable: %w", err)

@@ -15,8 +15,8 @@ type Range struct{ Lower, Upper []byte }
 // which Pebble takes as no deadline.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that pins only files and no memtables, so it may be kept for
-// hours. NewFileIter blocks until the rows that the iterator sees have been flushed.
+// NewFileIter returns an iterator over [lower, upper). The iterator pins only files and no memtables, so it may be kept
+// for hours. NewFileIter blocks until the rows that the iterator sees have been flushed.
 //
 // An ordinary iterator also pins memtables, which can add up to several times Config.MemTableBytes.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {

@@ -14,8 +14,8 @@ type maxAnswerKey struct{}
 // WithMaxAnswer limits the size of the keys and values in an answer. A request that exceeds the limit fails with
 // ErrAnswerTooLong.
 //
-// For a write, the limit refuses an answer that could not be delivered. For a read, it tells the caller to switch to
-// streaming. Sorted or filtered reads cannot be streamed, so they are exempt.
+// For a write, the limit prevents an answer that would be too long to deliver. For a read, the error tells the caller
+// to switch to streaming. Sorted or filtered reads cannot be streamed, so they are exempt.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

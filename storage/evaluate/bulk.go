@@ -40,8 +40,8 @@ type keyCount struct {
 }
 
 // recountLimit returns how many changes a bulk delete tolerates between the counting of its keys and its evaluation.
-// With more changes, it must count again. The limit grows after repeated attempts, so that a steady stream of writes
-// does not starve the delete.
+// If there are more changes, the keys must be counted again. The limit grows after repeated attempts, so that a steady
+// stream of writes does not starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -99,8 +99,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether a group was too busy to count its keys, because it was applying a large write or a
-// compaction. If so, the caller should pause before it retries the delete.
+// Unsettled reports whether a group could not count the keys that the request deletes, because the group was applying a
+// large write or a compaction. If so, the caller should pause before it retries the request.
 //
 // REQUIRES: counts is the result of u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -124,9 +124,10 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan that finds the keys to delete. A scan checks its context every 1024 rows, so it
-	// gives up after about 17,000 rows (see boundedContext). A limit on the keys found would not be enough, because the
-	// scan may have to skip many deleted keys that are still on disk.
+	// maxScanChecks limits the scan that finds the keys to delete, by the number of times that the scan checks its
+	// context. There is one check every 1024 rows, so the scan gives up after about 17,000 rows (see boundedContext). A
+	// limit on the keys found would not be enough, because the scan may have to skip many deleted keys that are still
+	// on disk.
 	maxScanChecks = 16
 )
 
@@ -139,8 +140,9 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Each change so far has used up one of the Limits.Listed keys that a log entry may name. But always allow a few
-	// more. Otherwise every further range, however small, would become a BulkDelete.
+	// Limits.Listed is the number of keys that a log entry may name, and each change so far has used up one of them.
+	// But allow a few keys even beyond that limit. Otherwise every further range, however small, would become a
+	// BulkDelete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -177,8 +179,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst checks whether the transaction needs key counts before it can run. A DeleteRange of many keys needs such a
-// count. countFirst returns one [*UncountedError] that covers all missing counts.
+// countFirst checks whether keys must be counted before the transaction can run, as for a DeleteRange of many keys. If
+// so, it returns one [*UncountedError] that lists all missing counts.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -222,8 +224,9 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk bulk-deletes the keys that match sel, and returns their number. Counting is too slow to do here, so the
-// first attempt deletes nothing and returns an [*UncountedError]. The caller of Do then counts the keys and retries.
+// deleteBulk bulk-deletes the keys that match sel, and returns their number. It does not count them itself, because
+// that would be too slow here. Instead, the first attempt deletes nothing and returns an [*UncountedError]. The caller
+// of [stage.Do] then counts the keys, and retries with the counts.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.lookUpCounts(sel)
 	if err != nil {
@@ -239,8 +242,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts finds the number of keys that sel matches in each store. It does not scan them, but relies on the counts
-// that the caller of Do passed with its retry. It returns two lists:
+// lookUpCounts finds the number of keys that sel matches in each store. It does not scan the keys, but relies on the
+// counts that the caller of Do passes when it retries the request. lookUpCounts returns two lists:
 //   - the counts that are missing or too old. The request must ask for them with an [*UncountedError].
 //   - a BulkDelete for each store that is known to have matching keys, in key order.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
@@ -309,8 +312,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. The request cannot make it stale: if it also changes a key in the
-	// range, it deletes the range key by key instead (see mustList).
+	// Cache the count for the rest of the request. The count cannot become stale: a request that also changes a key in
+	// the range deletes the range key by key instead (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -329,7 +332,7 @@ func (r *request) addBulk(d *mvcc.BulkDelete) {
 	r.s.w.bulk = append(r.s.w.bulk, d)
 }
 
-// bulkInFlight is a BulkDelete of an entry that is not applied yet.
+// bulkInFlight is a BulkDelete whose log entry is not applied yet.
 type bulkInFlight struct {
 	*mvcc.BulkDelete
 	entry uint64

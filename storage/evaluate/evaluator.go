@@ -23,8 +23,8 @@ var (
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether the core group has recorded group g as a user of the lease. Groups other than core need
-	// this record before they can attach keys to the lease.
+	// Joined reports whether the core group has noted that group g uses the lease. A group other than core can attach
+	// keys to the lease only after that.
 	Joined(id int64, g mvcc.GroupID) bool
 	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
 	Groups(id int64) []mvcc.GroupID
@@ -78,8 +78,9 @@ type Limits struct {
 	TooLarge error
 	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit.
 	//
-	// A larger delete is logged as a key range or a lease, with the number of its keys. Do returns an [*UncountedError]
-	// to ask for that number, and the caller passes it in the context of a retry (see bulk.go).
+	// A larger delete is logged as a key range or a lease, with the number of its keys. The method Do returns an
+	// [*UncountedError] to ask for that number. The caller then retries, and passes the number in the context (see
+	// bulk.go).
 	Listed int
 }
 
@@ -176,8 +177,9 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// Core must first record that this group has keys of the lease, and only a [MultiGroup] can write to both
-		// groups. A revocation removes that record, so the record also proves that the lease exists.
+		// Before this group attaches its first key, core must record that the group has keys of the lease. Only a
+		// [MultiGroup] can write to both core and this group. A revocation removes core's record, so the record also
+		// proves that the lease exists.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -232,8 +234,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. The method exists to clear core's record of the other groups that use a lease. An
-// Evaluator revokes only leases that have no such record (see mayRevoke).
+// revoked implements [scope]. It has nothing to do: an Evaluator revokes a lease only if core has no record of other
+// groups that use the lease (see mayRevoke). So there is no record to clear.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

@@ -12,8 +12,8 @@ const headOverhead = 96
 // heads caches the metadata of recently used keys, as of the applied state. Most writes need only the metadata, and a
 // lookup in the store would dominate their cost.
 //
-// The Evaluator updates the cache for the writes that it evaluates. After any other write to the group, Evaluator.Reset
-// clears the cache.
+// When a write that the Evaluator has evaluated is applied, Evaluator.Applied updates the cache. After any other write
+// to the group, Evaluator.Reset clears the cache.
 type heads struct {
 	// The cache has two generations, and new entries go into the young one. When the young generation is full, it
 	// replaces the old one, and an empty young generation begins.

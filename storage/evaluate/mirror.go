@@ -33,8 +33,8 @@ type Mirror struct {
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
 	// Revokes lists the leases that were revoked or have expired at the source. This cluster may lag behind, and still
-	// have keys attached to such a lease. The revocation is then ignored, because the keys must be deleted at the same
-	// revision as at the source.
+	// have keys attached to such a lease. The revocation is then ignored: it would delete these keys now, but they must
+	// be deleted at the same revision as at the source.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -202,7 +202,7 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 // reserveMirroredRevisions keeps a [Mirror] request's revisions from being published before they are applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
-		// Reserving the first change also holds back all later ones.
+		// Reserving the first change's revision also keeps all later revisions from being published.
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
 	// Reserve the last revision too, so that new revisions continue from there.

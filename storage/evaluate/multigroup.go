@@ -17,14 +17,14 @@ type Space interface {
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
 // It cannot see the unapplied changes of a group's own [Evaluator]. So the caller must put each group of a batch on
-// hold: stop its Evaluator, and wait until it has nothing in flight. This always includes core, which holds the leases
-// and decides the batch. The hold must last until the batch is applied.
+// hold: stop its Evaluator, and wait until it has nothing in flight. Core is always one of these groups, because it
+// stores the leases and commits the batch. The hold must last until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
 	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps a lease ID to the
-	// complete new list, which likewise omits core.
+	// complete new list of groups. As in Leases.Groups, the list omits core.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -60,8 +60,8 @@ func (m *MultiGroup) Begin() {
 	m.base = m.newest
 	if m.cfg.Present != nil {
 		// NB: answers must not report a revision that clients cannot see yet. So start from the visible revision, even
-		// if a group has applied a later one (m.base). The batch still sees the same data: the revisions between the
-		// two changed only groups that it does not touch.
+		// if a group has applied a later one (m.base). The batch still sees the same data: the revisions in between
+		// changed only groups that the batch does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
@@ -140,7 +140,7 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	// Put a timestamp into the group's effects, ahead of their first revision.
+	// Encode a timestamp in the group's effects before encoding their first revision.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
 		if now := m.cfg.Time(); now != 0 {
 			p.effects.Time(now)
@@ -156,8 +156,8 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 // effects.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
-// join records in the core group that group g may hold keys of the given lease. It does nothing if that is already
-// recorded.
+// join notes that group g may hold keys of the given lease. The note is stored in the core group. join does nothing if
+// the note already exists.
 func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := m.Groups(id)
 	if slices.Contains(before, g) {

@@ -115,8 +115,8 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone stands in for any key that was put and then bulk-deleted, while neither change is applied yet. A
-	// BulkDelete leaves no marker for each key, so [workingState.unapplied] returns this one.
+	// tombstone stands in for any key whose put and later bulk delete are both still unapplied. A BulkDelete leaves no
+	// tombstone for each key, so [workingState.unapplied] returns this shared tombstone.
 	tombstone *version
 }
 
@@ -194,8 +194,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Read the overlay before the store, so that no key is missed. A key leaves the overlay only after the store has
-	// it. Only this goroutine removes keys from the overlay.
+	// Read the overlay before the store. No key is missed: a key leaves the overlay only after the store has it, and
+	// none leaves during this call, because only this goroutine removes keys from the overlay.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

@@ -40,17 +40,17 @@ type request struct {
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the operations that a transaction runs, including nested ones. A range delete consults it to decide
-	// whether it can be a bulk delete (see mustList). It is nil if that question cannot arise.
+	// ops lists the operations that a transaction runs, including nested ones. A range delete consults the list to
+	// decide whether a bulk delete is possible (see mustList). The list is nil if that question cannot arise.
 	ops []Op
 	// counts caches the number of keys that each of the request's bulk deletes removes (see request.recount).
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// beforeChanges holds functions whose effects must precede the changes of keys. Only a [Mirror] request uses them,
-	// to grant leases.
+	// beforeChanges holds functions that append effects before the changes of keys. Only a [Mirror] request uses this
+	// field, to grant leases.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that append more effects after the key changes. These effects concern leases,
+	// afterChanges holds functions that append more effects after the changes of keys. These effects concern leases,
 	// compaction and internal tables (see [Records]).
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
@@ -78,8 +78,8 @@ func (r *request) forget() {
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
 	// NB: a deposed sequencer may already have applied its successor's changes, so Config.Next can return a revision
-	// that is in use. The log entry will be dropped in that case. max only keeps the revisions in order, so that
-	// noteRevisions does not panic.
+	// that is in use. The log entry will be dropped in that case. The call of max serves only to keep the revisions in
+	// order, so that noteRevisions does not panic.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -165,7 +165,8 @@ func (c *change) encode(e *mvcc.Effects) {
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if r.s.yielding {
-			// The panic came from Config.Meanwhile, which runs raft, and not from the request. Do not recover from it.
+			// Any panic here comes from Config.Meanwhile, which runs raft. The request did not cause such a panic, so
+			// do not recover.
 			return
 		}
 		if cause := recover(); cause != nil {
@@ -193,8 +194,9 @@ func (r *request) tombstone() *version {
 	return r.deleted
 }
 
-// scanContext returns the context for a long scan. The scan blocks the group's loop, which must still handle raft's
-// ticks and messages. A scan checks its context regularly, so this context uses each check to call Config.Meanwhile.
+// scanContext returns the context for a long scan. The scan occupies the group's loop, so Config.Meanwhile must be
+// called to handle raft's ticks and messages. A scan checks its context regularly, and this context makes that call on
+// each check.
 func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
@@ -224,8 +226,8 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			// Preallocate only if there are several changes. grow zeroes the memory, so a plain append is cheaper for a
-			// single change.
+			// Preallocate only if there are several changes. s.scope.grow zeroes the memory, so a plain append is
+			// cheaper for a single change.
 			s.scope.grow(r.size)
 		}
 	}
@@ -312,7 +314,7 @@ func (r *request) add(c change) {
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease records that the request grants or revokes a lease.
+// lease notes that the request grants or revokes the lease with the given ID.
 func (r *request) lease(id int64, granted bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}

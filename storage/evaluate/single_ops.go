@@ -210,8 +210,8 @@ func (r *request) checkRange(g *Range) error {
 	// A read at an explicit revision sees only applied changes. So it must wait if a change at or below that revision
 	// is still in flight.
 	//
-	// Only our own changes can be in flight here. A group's [Evaluator] and the [MultiGroup] take turns, and each
-	// starts only when the other's changes are applied.
+	// It is enough to check the changes that r.s has evaluated. A group's [Evaluator] and the [MultiGroup] take turns,
+	// and each starts only when the other's changes are applied.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -258,9 +258,9 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen relaxes the minimum revisions of g, a read that follows a write in the same transaction. The written keys have
-// only a provisional revision so far, such as 10. MinMod 11 would drop them, although their final revision may be 12.
-// [deferredFilter.finish] later applies the original filters. loosen returns a copy of g.
+// loosen returns a copy of g with relaxed filters MinMod and MinCreate. g is a read that follows a write in the same
+// transaction. The written keys have only a provisional revision so far, such as 10. A MinMod of 11 would drop these
+// keys, although their final revision may be 12. [deferredFilter.finish] later applies the original filters.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)

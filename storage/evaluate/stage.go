@@ -86,8 +86,8 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the revision of the last change that was evaluated here. It starts at the applied revision, except in a
-	// batch of multi-group requests (see [MultiGroup.Begin]).
+	// newest is the revision of the last change that this stage has evaluated. It starts at the applied revision. In a
+	// batch of multi-group requests it starts at the greatest revision that clients may see (see [MultiGroup.Begin]).
 	newest int64
 	// base is used only by a [MultiGroup], and is 0 in an [Evaluator]. It is the highest applied revision of all groups
 	// at the start of the current batch (see [MultiGroup.Begin]).
@@ -102,7 +102,7 @@ type stage struct {
 	changes []change
 }
 
-// entry records the changes that one log entry has added to the [overlay], the set of unapplied changes.
+// entry describes the changes that one log entry has added to the [overlay], the set of unapplied changes.
 type entry struct {
 	number uint64
 	// first is the entry's lowest revision, or 0.
@@ -168,7 +168,8 @@ func (s *stage) step() {
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()
-	// NB: do not defer this. After a panic, the flag tells request.evaluate that the request is not to blame.
+	// NB: do not clear s.yielding with defer. After a panic in Meanwhile, the flag must stay set, to tell
+	// request.evaluate that the request is not to blame.
 	s.yielding = false
 }
 

@@ -67,12 +67,12 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change to the raft configuration oldConf. memberRow describes the member, and is
-// stored only in the core group.
+// ProposeConfChange proposes one change of the raft configuration, starting from oldConf. memberRow describes the
+// member, and is stored only in the core group.
 //
 // The change can fail silently, so the caller must check the result (Observer.Configured) and retry. Raft accepts one
-// change at a time, and can drop any proposal. A change is also ignored if the configuration or the sequencer's epoch
-// has changed by the time it is applied.
+// change at a time, and can drop any proposal. A proposal is also ignored if, by the time it is applied, the
+// configuration or the sequencer's epoch has changed.
 func (g *Group) ProposeConfChange(oldConf Replicas, kind ConfChange, member uint64, memberRow []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -154,8 +154,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change normally carries the member's description, which replaces the stored row. The promotion to voter that
-	// [Log.MakeSole] forces carries none, so it must keep the row.
+	// A change normally carries the member's description, which replaces its row in the member table. But
+	// [Log.MakeSole] forces a promotion to voter without a description, so that promotion must keep the row.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -221,8 +221,8 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The search below sees only entries on disk, so return false while log writes are pending. If this costs the
-	// candidate the election, it will campaign again.
+	// The search below sees only entries on disk, so return false while log writes are pending. If the surviving voter
+	// loses an election because of this, it will campaign again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

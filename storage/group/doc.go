@@ -21,7 +21,8 @@
 // If the sequencer leads the group, it writes one entry at a time. Requests that arrive during a sync go into the next
 // entry. So batches grow with the load, and an idle member answers after one sync.
 //
-// If another member leads the group, the sequencer forwards its entries to that member. Up to four may be in flight.
+// If another member leads the group, the sequencer forwards its entries to that member. Up to four entries may be in
+// flight.
 //
 // If the evaluation of a request takes long, the loop keeps ticking raft and handling its messages.
 // A very large entry is logged in pieces, so that other groups can log their entries between the pieces.

@@ -35,8 +35,8 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion is a generous upper bound on S2's compression ratio. Compressed data that declares a higher ratio is
-	// damaged. S2's real ratio is lower: it needs at least five bytes to encode about 1<<24 bytes.
+	// maxExpansion is a generous upper bound on S2's compression ratio: S2 needs at least five bytes to encode about
+	// 1<<24 bytes. Compressed data that declares a ratio above maxExpansion is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -101,7 +101,7 @@ func (c *compressor) compress(data []byte) []byte {
 
 const (
 	// sampled is the number of bytes that looksRandom examines. Each of these bytes comes from a different 8-byte word,
-	// so the input must be at least worthSampling bytes long.
+	// so the input must be at least 8 times as long. That minimum length is worthSampling.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -117,7 +117,7 @@ func looksRandom(data []byte) bool {
 		counts[data[i*step&^7+i%8]]++
 	}
 	// Test for an even distribution by summing the squares of the counts. Random bytes give about the expected sum.
-	// Text repeats a few byte values, and gives many times more.
+	// Text repeats a few byte values, so its sum is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {

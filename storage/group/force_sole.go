@@ -106,7 +106,8 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 // MakeSole durably makes the given member the only replica of the group, by removing the members in others (see
 // Log.OtherReplicas). It commits the log up to index last, and discards the rest.
 //
-// The group continues in a term above aboveTerm. This lets the caller make the next epoch exceed all earlier ones.
+// The group continues in a term above aboveTerm. An epoch has the number of core's term, so the caller can use
+// aboveTerm to make the next epoch exceed all earlier ones.
 //
 // The removed members must never run again. MakeSole must be called before the group is opened.
 // REQUIRES: the old cluster committed no entry with index > last.

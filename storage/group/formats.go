@@ -6,14 +6,14 @@ import "github.com/pebbledash/pebbledash/pkg/clock"
 // data in the core group. A binary that supports a level also supports all lower levels.
 //
 // Members of different versions run side by side during an upgrade, and a member stops if it receives a format that it
-// cannot read. So a new format is written only once every member, including learners, has promised to read it (see
-// storage/member).
+// cannot read. So a new format is written only once every member, including learners, has declared that it can read the
+// format (see storage/member).
 //
 // To add a format:
 //
 //  1. Add a level to the constants below, describe it, and set NewestFormats to it.
-//  2. Read the format at any level, because another member may learn of the new level first.
-//  3. Write it only if Config.Formats returns that level or a higher one, and the old format
+//  2. Always accept the new format when reading, because another member may learn of the new level first.
+//  3. Write the new format only if Config.Formats returns the new level or a higher one, and the old format
 //     otherwise. Check each time: the level rises while members run, and never falls.
 type Formats int
 

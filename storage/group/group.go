@@ -25,7 +25,7 @@ import (
 )
 
 var (
-	// ErrStopped means that the member is stopping or has failed. The request may or may not take effect.
+	// ErrStopped means that the member is stopping or has failed. The request's outcome is unknown.
 	ErrStopped = errors.New("group: stopped")
 	// ErrLeaderChanged means that this member's epoch (its term as the sequencer) ended while the request was in
 	// flight. The request's outcome is unknown.
@@ -203,7 +203,8 @@ type Group struct {
 	incoming []*Incoming
 	// restoring counts the snapshots that are being restored.
 	restoring int
-	// deferredAppends queues the log writes that raft requests during a restore: entries, votes and later snapshots.
+	// deferredAppends queues the entries, votes and later snapshots that raft asks to write to the log during a
+	// restore.
 	deferredAppends []*raftpb.Message
 	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
@@ -417,8 +418,9 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle the applied batches before the calls, because a call can depend on them. For example, applier.restore
-	// reports a snapshot as applied, and then posts the call that finishes the restore.
+	// Handle the applied batches before the posted functions (box.calls), because such a function can depend on those
+	// batches. For example, applier.restore reports a snapshot as applied, and then posts the function that finishes
+	// the restore.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -436,7 +438,8 @@ func (g *Group) written(m *raftpb.Message) {
 	g.stored(m)
 }
 
-// stored is called when the append m is durable. It delivers the raft responses that are attached to m.
+// stored is called when the log write that m requested is durable. It delivers the raft responses that are attached to
+// m.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -461,11 +464,11 @@ func (g *Group) step(m *raftpb.Message) {
 		// needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// The group has shrunk to one voter, which still needs this removed replica's vote (see isLastVoter). Raft
-		// would refuse the vote if the candidate's log is behind, so make that log look newer.
+		// The group has shrunk from two voters to one, but the candidate still needs this removed replica's vote (see
+		// isLastVoter). Raft would refuse the vote if the candidate's log is behind, so make that log look newer.
 		//
-		// This is safe. With two voters, nothing commits without both, so the candidate has every committed entry on
-		// disk. Raft still grants only one vote per term.
+		// This is safe. While the group had two voters, nothing could commit without both, so the candidate has every
+		// committed entry on disk. Raft still grants only one vote per term.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -572,9 +575,9 @@ func (g *Group) apply(m *raftpb.Message) {
 // that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
 	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A restarted replica applies
-	// configuration changes up to its stored commit index, and must miss at most the last change in its log. This
-	// holds, because a change is proposed only after the previous one has committed, and is written together with the
-	// newest commit index.
+	// configuration changes up to its stored commit index. Safety requires that this index covers every change in its
+	// log, except perhaps the last. It does, because each change is written together with the newest commit index, and
+	// is proposed only after the previous change has committed.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -30,13 +30,13 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response acknowledges one of raft's requests to apply entries. If the request takes several batches, response is
-	// nil for all but the last.
+	// response acknowledges one of raft's requests to apply entries. If those entries are applied in several batches,
+	// only the last batch's appliedNote has a response. In the others it is nil.
 	response *raftpb.Message
 	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
 	epoch uint64
-	// own counts the batch's entries that this member was waiting for in its [inflightQueue]. When an epoch ends, the
-	// member stops waiting for that epoch's entries.
+	// The field own counts the batch's entries that this member was waiting for in its [inflightQueue]. Entries of an
+	// epoch that has ended do not count, because the member no longer waits for them.
 	own int
 	// evaluated is the part of appliedNote.own that the evaluator must be told about. It leaves out the entries of
 	// Submit and SpreadCommitIndex, and all but the last piece of a split entry.
@@ -45,7 +45,7 @@ type appliedNote struct {
 	// epoch has ended.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
-	// sequencer's epoch. After it, the group drops entries of earlier epochs.
+	// sequencer's epoch. After a fence, the group drops entries of earlier epochs.
 	fence uint64
 	// completed is set only if the batch contains a fence. It is the ID of the last multi-group change that the group
 	// had completed at that point.
@@ -128,7 +128,7 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// While the loop waits for a log append, wake it only if other work depends on this batch:
+	// While the loop waits for a log append, wake it only if other work depends on the batch that was just applied:
 	//   - After a fence, the sequencer can go on starting its epoch.
 	//   - A caller is waiting for its callback.
 	//   - A piece of a split entry (a.own > a.evaluated) has made room to propose the next piece.
@@ -148,7 +148,7 @@ func (in *inbox) take(box *inputs) {
 	in.mu.Unlock()
 }
 
-// takeRaft moves only the pending raft messages and reads into box. REQUIRES: box is empty.
+// takeRaft is like take, but moves only the pending raft messages and read requests. REQUIRES: box is empty.
 func (in *inbox) takeRaft(box *inputs) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

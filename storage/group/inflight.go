@@ -52,8 +52,8 @@ func (q *inflightQueue) next() ([]byte, bool) {
 		return nil, false
 	}
 	e := &q.entries[q.fed]
-	// Propose the pieces of a split entry a few at a time, so that they do not delay other groups. Always allow one, or
-	// a piece above the limit would wait forever.
+	// Propose the pieces of a split entry a few at a time, so that they do not delay other groups. Always allow one
+	// piece. Otherwise a piece larger than maxFedBytes would wait forever.
 	if e.cut && q.fed > 0 && q.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}

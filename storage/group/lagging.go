@@ -10,7 +10,7 @@ import (
 const MaxLeadLag = 1000
 
 // yieldTimeouts is how many election timeouts a lagging member waits before it campaigns (see Config.Behind). The wait
-// lets a more up-to-date member win. It is limited, because the lagging member may be the only one that can win.
+// lets a more up-to-date member win. The wait is limited, because the lagging member may be the only one that can win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether a replica has nearly caught up with this leader's log, and so could take over soon.
@@ -38,8 +38,8 @@ func (g *Group) yieldsElection() bool {
 // maybeCampaignInstead starts an election if this replica has just refused its vote in the given term, because the
 // candidate's log was out of date.
 //
-// The pre-vote normally stops such a candidate, but the sequencer's replica skips it when the leader is gone (see
-// RequestLeadership). Campaigning at once keeps the group from being leaderless for another election timeout.
+// The pre-vote normally stops such a candidate, but the sequencer's replica skips the pre-vote when the leader is gone
+// (see RequestLeadership). Campaigning at once keeps the group from being leaderless for another election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -64,8 +64,8 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes records Log.bytes at some log indexes, oldest first and about sizeStep bytes apart. BytesBehind subtracts
-	// such a sample from the current total, to estimate the size of the entries after an index.
+	// sizes holds samples of Log.bytes at some log indexes, oldest first and about sizeStep bytes apart. BytesBehind
+	// subtracts such a sample from the current total, to estimate the size of the entries after an index.
 	//
 	// Invariant: sizes[0].index <= Log.truncated.
 	sizes []sizeMark
@@ -98,7 +98,7 @@ type sizeMark struct {
 	bytes int64
 }
 
-// OpenLog opens the log of a group. If it was never written, it is empty and not Bootstrapped.
+// OpenLog opens the log of a group. A log that was never written is empty and not Bootstrapped.
 func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}}
 	var entries []raftlog.Position
@@ -129,8 +129,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Bootstrap stores the term at which the log begins, but no hard state. Raft assumes that the hard state has at
-	// least that term, and never asks to write it. So raise the term here.
+	// Log.Bootstrap stores the term at which the log begins, but no hard state. Raft assumes that the hard state has at
+	// least that term, and never asks to write the term. So raise the hard state's term here.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -189,9 +189,9 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the given commit index, or a higher one if the configuration changes in the log prove it. Raft
-// needs this for safe elections after a restart (see Group.log). Older releases could store a commit index that is too
-// low for that.
+// knownCommitted returns the given commit index, or a higher index if the configuration changes in the log prove that
+// more entries are committed. Raft needs the higher index for safe elections after a restart (see Group.log). Older
+// releases could store a commit index that is too low for safe elections.
 //
 // REQUIRES: the entry at the given index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
@@ -305,7 +305,8 @@ func (l *Log) note(term uint64, bytes int) {
 	}
 }
 
-// BytesBehind returns the approximate size of the entries after index.
+// BytesBehind returns how far a replica at index is behind the end of the log: the approximate size of the entries
+// after index.
 func (l *Log) BytesBehind(index uint64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -355,7 +356,7 @@ func (l *Log) Truncate(index uint64) error {
 	l.mu.Lock()
 	from := l.truncated
 	if l.hasRaftApplied && index <= l.last {
-		// Raft learns late that entries are applied, and may request them until then.
+		// Raft may still request applied entries, until it learns that they are applied.
 		index = min(index, l.raftApplied)
 	}
 	// The case index > l.last occurs while a snapshot is installed: the state database has ingested the snapshot, but
@@ -437,9 +438,10 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 }
 
 // tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each entry to shouldStop until a call
-// returns true, and then returns lo.
+// returns true. The result "from" then equals lo.
 //
-// If entry lo is not cached, tailEntries reads nothing. The caller must then read [lo, from) from disk first.
+// If entry lo is not cached, tailEntries reads nothing, and "from" is greater than lo. The caller must then read
+// [lo, from) from disk first.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

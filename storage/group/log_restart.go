@@ -21,7 +21,8 @@ import (
 // entry, so any later entries are from another leader and were never committed.
 //
 // After a crash between the steps, the log lacks the state's last applied entry. A damaged log looks the same. But no
-// entry is applied between the steps, so finishRestore does step 2 only if the state is still exactly at the snapshot.
+// entry is applied between the steps, so such a crash leaves the state exactly at the snapshot. finishRestore does
+// step 2 only in that case.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -32,8 +33,8 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore completes a restore if the member crashed between ingesting the snapshot and resetting the log. It
-// must be called before Log.start.
+// finishRestore completes the restore of a raft snapshot if the member crashed between ingesting the snapshot and
+// resetting the log. finishRestore must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -77,8 +78,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart disables truncation until the log has been reset to begin after a snapshot. Otherwise a truncation that
-// was requested earlier could move the start of the log back to before the snapshot.
+// beginRestart disables truncation until the log has been reset to continue from a snapshot's index. Otherwise a
+// truncation that was requested earlier could move the start of the log back below that index.
 func (l *Log) beginRestart() {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()

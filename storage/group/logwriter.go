@@ -84,7 +84,7 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow is like submit, but writes the message and calls r.done on the caller's goroutine. It does nothing and
+// writeNow is like submit, but writes r's raft message and calls r.done on the caller's goroutine. It does nothing and
 // returns false if the writer is busy, for example with another group's log.
 //
 // REQUIRES: no message for r.log itself is queued.
@@ -164,7 +164,7 @@ func (w *LogWriter) commit() {
 			}
 		}()
 	}
-	// Set the flag in advance, because Write may never return: if the disk fails, it terminates this goroutine.
+	// Set w.failed in advance, because Write may never return: if the disk fails, Write terminates this goroutine.
 	w.failed = true
 	if err := w.logs.Write(w.changes, true); err != nil {
 		panic(err)

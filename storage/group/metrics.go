@@ -62,7 +62,7 @@ type metricDef struct {
 	value func(*sample) float64
 }
 
-// sample holds the state of a group. Collect reads the state once and computes all metrics from it.
+// sample holds a group, and the values that Collect reads from the group once for all its metrics.
 type sample struct {
 	*Group
 	status         Status

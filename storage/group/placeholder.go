@@ -11,21 +11,23 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthPlaceholder is the entry size from which avoiding raft's copy pays off.
+	// worthPlaceholder is the smallest entry size at which a placeholder pays off. The placeholder keeps raft from
+	// copying the entry.
 	worthPlaceholder = 1 << 10
 	// placeholderFormat is the first byte of a placeholder, the short stand-in that raft gets for a large entry. No
-	// real entry begins with this byte. The other bytes are an index into Group.realData.
+	// real entry begins with this byte. The placeholder's other bytes are an index into Group.realData.
 	placeholderFormat = 0
 	placeholderBytes  = 5
 )
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// Use no placeholder in these cases:
+	// Give raft the real data, not a placeholder, in these cases:
 	//   - The entry is small.
 	//   - The real data of the pending placeholders would exceed maxMessageBytes. Placeholders are short, so raft could
 	//     put them all in one message.
-	//   - This replica is not the leader. It would forward the placeholder to the leader, without the data.
+	//   - This replica is a follower or a candidate. A follower would forward the placeholder to the leader, without
+	//     the data.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -56,7 +58,8 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
 	// Outgoing messages usually share their entries with rd.Entries. But if a new leader has just overwritten an entry,
-	// only the message still has it. The receiver may accept that entry, so it needs the real data too.
+	// only the message still has it. The receiver may accept that entry, so resolve the placeholders in the messages
+	// too.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries())
@@ -69,8 +72,8 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 // resolvePlaceholdersIn puts the real data back into the placeholders that were proposed since the last Ready.
 func (g *Group) resolvePlaceholdersIn(entries []*raftpb.Entry) {
 	for _, e := range entries {
-		// An older release may have left a placeholder in the log, in an earlier term. Its data is not in g.realData,
-		// so skip it.
+		// Skip placeholders of earlier terms, which an older release may have left in the log. Their data is not in
+		// g.realData.
 		if isPlaceholder(e) && e.GetTerm() == g.realDataTerm {
 			e.Data = g.realData[binary.BigEndian.Uint32(e.GetData()[1:])]
 		}

@@ -52,7 +52,7 @@ func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
 	}
 }
 
-// Wait returns the outcome. If the context ends first, it gives up and returns the context's error.
+// Wait returns the outcome. If the context passed to Set ends first, Wait gives up and returns the context's error.
 // REQUIRES: p was submitted, and has no listener.
 func (p *Proposal) Wait() (evaluate.Result, error) {
 	select {
@@ -139,8 +139,9 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow is the fast half of [Finish]: it wakes the callers that block in Wait. Listeners can take longer, so it
-// only appends their proposals to toNotify. The caller must pass the result to notify.
+// finishNow is the fast half of [Finish]: it wakes the goroutines that block in Wait. Calling a listener can take
+// longer, so finishNow only appends the proposals that have a listener to toNotify. The caller must pass the result to
+// notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

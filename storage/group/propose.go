@@ -15,7 +15,7 @@ type seqState struct {
 	epoch uint64
 	// fenced is set once the group has applied the fence, the log entry that starts the epoch.
 	fenced bool
-	// begun is set by [Group.Begin], which allows the group to evaluate requests in this epoch.
+	// begun is set by [Group.Begin]. Only then may the group evaluate requests in this epoch.
 	begun bool
 	// number identifies the last proposed entry. The sequencer numbers a group's entries consecutively within an epoch.
 	number uint64
@@ -156,8 +156,9 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Propose an empty entry, because a member stores the leader's commit index with every entry that it appends.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// A new leader's commit index can be too low until it commits an entry of its own term. If the empty
-			// entry's term is appliedTerm, its leader had already done so. Otherwise try again.
+			// A new leader's commit index can be too low until the leader commits an entry of its own term. If the
+			// empty entry's term is appliedTerm, the leader had committed such an entry before it appended the empty
+			// entry. Otherwise try again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -233,8 +234,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded applies while another member leads the group, and this replica forwards its entries there. If this
-	// replica leads, its own disk sets the pace instead (see canEvaluate).
+	// maxForwarded applies while this replica forwards its entries to another member that leads the group. If this
+	// replica is the leader, its own disk sets the pace instead (see canEvaluate).
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -293,7 +294,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the request size, in bytes, from which zeroing a preallocated buffer costs more time than it saves.
+// largeRequest is the request size, in bytes, from which preallocating a buffer does not pay off, because the buffer
+// must be zeroed.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -316,7 +318,8 @@ func (g *Group) evaluateEntry() {
 	var changed []*Proposal
 	for i, p := range g.queue[:n] {
 		if g.eval.Len() > maxEntryBytes {
-			break // The entry is full. Even small requests can have large effects.
+			// The entry is full. This can happen even with small requests, because their encoded effects can be large.
+			break
 		}
 		if p.ctx.Err() != nil {
 			// The caller has given up, and the request has had no effect.
@@ -333,8 +336,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Return a redirect at once, because the client never sees it. Other errors may reveal uncommitted writes, so
-		// they wait like any answer.
+		// A redirect only makes the member run the request in another way, and never reaches the client. So return it
+		// at once. Other errors may reveal uncommitted writes, so they wait like any answer.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -375,7 +378,7 @@ func isRedirect(err error) bool {
 }
 
 // answerUnchanged answers requests that changed nothing, such as a failed compare. Their answers may reveal uncommitted
-// writes, so they wait until the entries in flight are applied.
+// writes, so the answers are held back until the entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return

@@ -6,8 +6,8 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// A read is a request to confirm that this replica is still the group's leader. Several reads can share one ReadIndex
-// request to raft.
+// read is a request to confirm that this replica is still the group's leader. Several such requests can share one
+// ReadIndex call to raft.
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {

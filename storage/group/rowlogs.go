@@ -195,7 +195,8 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 }
 
 // dropRows deletes the entries of g's raft log up to index upTo, and records that the log begins after p. For a
-// truncation, upTo is p.Index. A log restart passes the maximum index, to delete the entries after p too.
+// truncation, upTo is p.Index. For a restart of the log, upTo is the largest uint64, so the entries after p are deleted
+// too.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

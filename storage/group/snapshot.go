@@ -162,8 +162,8 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.deferredAppends) > 0 {
 		next := g.deferredAppends[0]
 		g.deferredAppends = g.deferredAppends[1:]
-		// Stop at the next message with a snapshot. Later messages must wait for it, because raft requires log writes
-		// to be done in order.
+		// Stop at the next message with a snapshot. Later messages must wait until that snapshot is installed, because
+		// raft requires log writes to be done in order.
 		if next.Snapshot != nil {
 			// This function runs again after next.Snapshot is installed, and continues with g.deferredAppends.
 			return

@@ -3,11 +3,11 @@ package group
 import "go.etcd.io/raft/v3/raftpb"
 
 // yieldToRaft handles ticks and raft messages during a long operation, such as evaluating or splitting a large request.
-// This keeps a busy leader from losing its leadership. It changes nothing that evaluation depends on. It must not be
-// called from within handleReady.
+// This keeps a busy leader from losing its leadership. yieldToRaft changes nothing that evaluation depends on. It must
+// not be called from within handleReady.
 //
 // NB: if a log write fails, yieldToRaft ends the loop's goroutine with runtime.Goexit. So the caller must leave each
-// unanswered request where Group.failAll finds it exactly once, such as in g.queue or g.cutting.
+// unanswered request in exactly one of the places that Group.failAll checks, such as g.queue or g.cutting.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {

@@ -37,8 +37,8 @@ type cut struct {
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that the cut applies to. They cover the versions of class c.class in the
-// time slot c.slot.
+// bounds returns the ranges of Pebble keys that c applies to. They cover the versions in the time [slot] c.slot: those
+// of the keys in the [class] c.class, or those of all keys if c.class is -1.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
@@ -170,7 +170,8 @@ type replacedRow struct {
 	size int64
 	rev  mvcc.Revision
 	// replacedBy is the revision at which the version became obsolete. A tombstone is obsolete at its own revision. A
-	// [cut] deletes the version once its cutoff reaches replacedBy. The value can be too high (see findReplacing).
+	// [cut] deletes the version if the cut's cutoff revision is at least replacedBy. This field can be too high (see
+	// findReplacing).
 	replacedBy int64
 }
 
@@ -205,8 +206,9 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, so it must finish before forEachRow returns. Keep it outside st.do,
-		// which leaves its callback running if the history's database fails.
+		// findReplacing reads the member's state, and no such read may still be running when forEachRow returns. So
+		// call findReplacing outside st.do: if the history's database fails, st.do returns without waiting for its
+		// callback.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -274,7 +276,7 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			row.replacedBy = prev.rev.Main
 		default:
 			// Look up the key's next version in the member's state. If that version has already moved to the history,
-			// the result is too high. That is harmless: a cut only keeps the row longer.
+			// the lookup yields too high a revision. That is harmless: it only makes a [cut] keep the row longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -302,8 +304,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// If a clock was set back, a revision below rev can have the latest time. To find it, scan all revisions from
-		// the [slack] period that leads up to rev.
+		// If a clock was set back, a revision below rev can have the latest time. So scan the revisions up to rev,
+		// starting [slack] before the time of rev.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -358,8 +360,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes, rounded up to the end of a
-// bucket. It returns 0 if no known revision frees enough, or if no version would remain.
+// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes. The revision is rounded up
+// to the end of a bucket. The result is 0 if no known revision frees enough, or if no version would remain.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -42,8 +42,8 @@
 // unless it takes up a large share of the size limit (cut.go).
 //
 // A class is a set of keys with the same limits. Its 'd' row holds the time up to which versions may be missing
-// (trim.go). An 's' row counts what one round of a scrub has added. Its suffix holds the round's last revision and the
-// group, in place of main and sub. The layout is part of the file format, and should not be changed.
+// (trim.go). An 's' row counts what one round of a scrub has added. The row's suffix holds the round's last revision
+// and the group, in place of main and sub. The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //

@@ -66,8 +66,8 @@ func (k *keeper) BeginRound(from, to int64) {
 // versions).
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. The history can trim a round of [mvcc.Store.Scrub] only after the round has
-// ended, so a large round would take it far beyond its size limit.
+// MaxRoundBytes implements mvcc.Keeper. The versions that a round of [mvcc.Store.Scrub] copies to the history can be
+// deleted from there only after the round has ended. So a large round would take the history far beyond its size limit.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
@@ -76,7 +76,7 @@ const momentsPerRead = 1 << 10
 // BatchEnd implements mvcc.Keeper. The batch that starts at rev ends with the last revision of the same ten-minute
 // [slot].
 //
-// Each slot is written to its own tables, in key order. A batch arrives in key order too, so it must not mix slots.
+// Each slot is written to its own sstables, in key order. A batch arrives in key order too, so it must not mix slots.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -85,11 +85,11 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no revision timestamps, because it has had no write since the cluster began to record them.
-			// This can happen after a restore.
+			// The group has no revision timestamps, because it has had no write since the cluster began to record
+			// timestamps. This can happen after a restore.
 			//
-			// The versions' times are unknown, so file them under the current time. Too late a time is safe, because
-			// ReadSince reads everything from the requested time onward.
+			// The versions' times are unknown, so file the versions under the current time. A time later than the true
+			// one is safe, because ReadSince reads everything from the requested time onward.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -150,8 +150,8 @@ func (k *keeper) EndRound(to int64) {
 	}
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// The cluster has, or recently had, a member that runs an older release, so no revision timestamps were
-		// recorded.
+		// Revisions get timestamps only once all members support them. So the cluster has, or recently had, a member
+		// that runs an older release.
 		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {

@@ -18,13 +18,13 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes the non-overlapping tables of a [run]. Each table holds the versions of only one time [slot] and one
-// [class] of keys. Expired versions can therefore be deleted as whole files.
+// runWriter writes the non-overlapping sstables of a [run]. Each sstable holds the versions of only one time [slot] and
+// one [class] of keys. Expired versions can therefore be deleted as whole files.
 type runWriter struct {
 	history *Store
 	run
 	table *engine.TableWriter // nil if none is open
-	// class identifies the limits of the keys in the open table. It is an index into classes.all.
+	// class is the [class] of the keys in the open sstable, as an index into classes.all.
 	class int
 	// rangeHint speeds up classes.classOf, by remembering the key range of the last added key.
 	rangeHint int

@@ -25,7 +25,7 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
 	// Limits holds the common limits, which apply to every resource that has no entry in Resources.
-	// Its MaxBytes, unless 0, also limits the total size of the history.
+	// Limits.MaxBytes, unless 0, also limits the total size of the history.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
@@ -35,8 +35,8 @@ type Config struct {
 	// Closed returns the revision up to which the member has applied every change. If Closed is nil, all revisions
 	// count as applied.
 	//
-	// After a crash, the history can be ahead of this revision until the raft log is replayed. Trimming waits for
-	// Closed to catch up if it needs the times of the missing revisions (see [errBehind]).
+	// After a crash, the history can hold revisions above Closed until the raft log is replayed. If trimming needs the
+	// times of those revisions, it waits for Closed to catch up (see [errBehind]).
 	Closed func() int64
 }
 
@@ -63,7 +63,7 @@ const (
 	leastSpace = 512 << 20
 )
 
-// Store is the history's database. It holds the versions of keys that compactions have freed.
+// Store is the history's database. It holds the key versions that compactions have freed.
 type Store struct {
 	cfg     Config
 	classes *classes
@@ -96,7 +96,7 @@ type Store struct {
 	Lost atomic.Int64
 	// Slots counts how often trimming has deleted all or part of a time slot (see [slot]).
 	Slots atomic.Int64
-	// tables is a counter that numbers the table files as they are written.
+	// tables is a counter that numbers the sstables as they are written.
 	tables atomic.Int64
 }
 
@@ -204,8 +204,8 @@ func (st *Store) Run(ctx context.Context) {
 }
 
 // errBehind means that trimming must wait until the member has replayed its raft log. A crash can lose the state's
-// newest revisions while the history keeps them. A [cut] needs the times of these revisions, and only the state has
-// them.
+// newest revisions while the history keeps them. A [cut] needs the timestamps of these revisions, and timestamps are
+// stored only in the state.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
@@ -265,8 +265,9 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. It received
-// every version that these revisions overwrote or deleted. Trimming may have removed some of them since.
+// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. The history
+// received every version that these revisions overwrote or deleted. Trimming may have removed some of those versions
+// since.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

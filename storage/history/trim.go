@@ -17,8 +17,8 @@ import (
 //   - 0 means that no version is missing.
 //   - [Latest], a time in the far future, means that the history is turned off for the class.
 //
-// A resource with its own limits is a class of its own. Its row stays if the operator removes those limits. Without the
-// row, the resource's history would look complete where versions have been deleted.
+// A resource with its own limits is a class of its own. If the operator removes those limits, the class ends, but its
+// row stays. Without the row, the resource's history would look complete although versions have been deleted.
 
 // retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
 // allows for clock skew between sequencers, and for the one-second precision of revision times.
@@ -48,8 +48,9 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// updateForgotten adapts tableForgotten to the current configuration, which may have changed since the last Open. For
-// example, if the history has just been turned on for a resource, it is complete only from now on.
+// updateForgotten updates tableForgotten, which holds for each class of keys the time before which versions may be
+// missing. These times depend on the configuration, which may have changed since the last Open. For example, if the
+// history has just been turned on for a resource, that resource's history is complete only from now on.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
@@ -84,8 +85,8 @@ func (st *Store) updateForgotten() error {
 	return batch.Commit(engine.Sync)
 }
 
-// Trim deletes expired versions. It also deletes the oldest ones if a size limit is exceeded, or the disk is
-// nearly full.
+// Trim deletes expired versions. If a size limit is exceeded or the disk is nearly full, it also deletes unexpired
+// versions, oldest first.
 func (st *Store) Trim(ctx context.Context) error {
 	st.trimMu.Lock()
 	defer st.trimMu.Unlock()
@@ -130,7 +131,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	// firstKept holds the oldest time slot to keep for each [class], a set of keys with the same limits.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		// By default, keep nothing: the first slot to keep lies after the newest one.
+		// By default, keep nothing: point past the newest time slot.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
@@ -257,8 +258,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
 		return err
 	}
-	// Record the loss first, so that the history never looks complete when it is not. The loss affects each class of
-	// keys for which s has expired.
+	// Record that versions are missing before deleting them, so that the history never looks complete when it is not.
+	// The deletion affects each class of keys for which the time slot s has expired.
 	if err := st.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
@@ -269,8 +270,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 }
 
 // noteMissing does the bookkeeping for a deletion from time slot s. It records that the history is complete only from
-// the time until, and removes the deleted versions from the size statistics (see forgetUsage for rev). Both steps apply
-// only to the classes (sets of keys with the same limits) that match accepts.
+// the given time onwards, and removes the deleted versions from the size statistics (see forgetUsage for rev). Both
+// steps apply only to the classes (sets of keys with the same limits) for which match returns true.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -306,8 +307,9 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage removes deleted versions from the size statistics ([Usage] rows) of time slot s. It deletes a row if
-// match accepts the resource's [class], and the row counts nothing beyond revision rev.
+// forgetUsage removes deleted versions from the size statistics ([Usage] rows) of time slot s. It deletes a row if two
+// conditions hold: the function match accepts the [class] of the row's resource, and the row counts nothing beyond
+// revision rev.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -336,7 +338,7 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 }
 
 // trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes whole time
-// slots, oldest first. It returns a [cut] and treats skipCut as [Store.trim] does.
+// slots, oldest first. The result and skipCut have the same meaning as in [Store.trim].
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {

@@ -326,8 +326,8 @@ func prefixSpan(prefix []byte) mvcc.Span {
 	return mvcc.Span{Key: prefix, End: end}
 }
 
-// History calls fn for every stored version of a key, oldest first, including compacted ones. The
-// Version is valid only during the call.
+// History calls fn for every stored version of a key, including compacted versions, oldest first. Each Version is valid
+// only until fn returns.
 func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) error) error {
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)

@@ -1,6 +1,6 @@
 // Package inspect reads the data directory of a stopped member: the state of its groups, the keys
 // at a revision, and all versions of a key. It also checks the directory for damage. The commands
-// verify, dump, history and groups use it.
+// "verify", "dump", "history" and "groups" use this package.
 //
 // # Invariants
 //

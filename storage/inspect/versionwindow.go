@@ -17,8 +17,8 @@ type versionWindow struct {
 	versions []*mvcc.Version
 	// size is the total size of the values in versions.
 	size int
-	// isCut is set once the versions no longer fit in limit. The window then keeps only the revisions below end, and
-	// leaves the rest to a later pass.
+	// isCut is set once the versions exceed versionWindow.limit. The window then keeps only the revisions below
+	// versionWindow.end, and leaves the rest to a later pass.
 	isCut bool
 	end   mvcc.Revision
 }

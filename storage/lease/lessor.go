@@ -85,8 +85,7 @@ type Lessor struct {
 	// wake interrupts Wait when work becomes due before Wait's timer would fire. It has a buffer of one.
 	wake chan struct{}
 
-	// mu guards the fields below and every lease. Only the clock's lock may be taken while it is
-	// held.
+	// mu guards the fields below and every lease. While mu is held, only the clock's lock may be taken.
 	mu      sync.RWMutex
 	primary bool
 	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
@@ -160,7 +159,7 @@ func New(cfg Config) *Lessor {
 	return le
 }
 
-// Granted applies a grant from the log. It replaces a lease with the same ID.
+// Granted applies a lease grant from the log. If a lease with the same ID exists, the new lease replaces it.
 func (le *Lessor) Granted(id, ttl int64) {
 	le.metrics.granted.Inc()
 	le.metrics.ttl.Observe(float64(ttl))
@@ -237,8 +236,9 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Restart the countdowns when expiry resumes, not when it is suspended. At suspension, a revocation may still be in
-	// flight. A restart would let a client renew that lease successfully, and then lose it anyway.
+	// Restart the countdowns when expiry resumes, not when it is suspended. At suspension, the revocation of a lease
+	// may still be in flight. Restarting that lease's countdown would let a client renew the lease successfully, and
+	// then lose it anyway.
 	if le.primary && !on {
 		le.promoteLocked(extension)
 	}

@@ -50,7 +50,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
 		// A renewal must clear the lease's stored remaining time. A checkpoint in flight could write the old time back
-		// afterwards, so wait for it.
+		// afterwards, so wait for that checkpoint.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -159,8 +159,9 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		case left <= 0:
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// A checkpoint serves to lower the time that a new leader would give the lease. That time is already no
-			// more than what is left, for example just after a renewal. So postpone the checkpoint.
+			// A checkpoint serves to lower the TTL that a new leader would give the lease. Here that TTL does not
+			// exceed the lease's remaining time, for example just after a renewal. So there is nothing to lower yet:
+			// postpone the checkpoint.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -13,9 +13,10 @@ import (
 // amnesiaGuard keeps a member that has lost its data from taking part in raft. Such a member has forgotten its votes
 // and the writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// An initial member with an empty raft log cannot tell whether it is new or has lost its data. Its peers can, because
-// each member publishes its client URLs before it serves (see [hasServed]). So the member drops all raft messages until
-// [amnesiaGuard.confirm] has established that it is new.
+// An initial member with an empty raft log cannot tell whether it is new or has lost its data. Its peers can tell: each
+// member publishes its client URLs before it serves, so a member without published URLs has never served (see
+// [hasServed]). The member therefore drops all raft messages until [amnesiaGuard.confirm] has learned from the peers
+// that the member is new.
 //
 // checkNew and checkRestored make a similar check during startup, but they let the member start if no peer answers.
 type amnesiaGuard struct {
@@ -47,10 +48,11 @@ func (g *amnesiaGuard) looksNew() bool {
 // REQUIRES: forceNewCluster has run.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog blocks while this member looks new because its raft log is empty (see [amnesiaGuard.looksNew]).
+// awaitUsedLog blocks while this member looks new, that is, until its raft log has been used (see
+// [amnesiaGuard.looksNew]).
 //
-// Call it before publishing the member's client URLs. If the member restarted with published URLs and an empty log, it
-// would be stopped for having lost its data.
+// Call awaitUsedLog before publishing the member's client URLs. If the member restarted with published URLs and an
+// empty log, it would be stopped for having lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -91,8 +93,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its data too. If it remembers that any member has served
-		// clients, it still has its data, and its word is enough. Otherwise a quorum must agree, counting ourselves.
+		// The peer says that we are new, but we might both have lost our data. If the peer remembers that any member
+		// has served clients, the peer still has its data, and its word is enough. Otherwise a quorum must agree,
+		// counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
@@ -102,8 +105,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case g.unconfirmed.Load():
 		// The peer remembers that we have served clients, yet our raft log is empty. So we have lost our data.
 		//
-		// NB: this case checks g.unconfirmed again. We may have been confirmed as new during the call, and begun to
-		// serve. That would explain the peer's answer.
+		// NB: this case checks g.unconfirmed again. While we waited for the peer's answer, we may have been confirmed
+		// as a new member, and begun to serve. That would explain the answer.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

@@ -79,7 +79,8 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	// Pebble counts the two memtables against the cache. Keep at least half of the configured size for blocks.
+	// Pebble counts memtables against the cache. Allow for two memtables, and keep at least half of Config.CacheBytes
+	// for blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()
 	be.state, err = engine.Open(engine.Config{
@@ -108,7 +109,7 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 }
 
 // flushState makes the state durable, so that the next start has little to replay. If the member fails meanwhile,
-// flushState stops waiting and returns that error.
+// flushState stops waiting and returns the error with which the member failed.
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):
@@ -139,7 +140,8 @@ func (be *backend) stores() []*mvcc.Store {
 
 // maxCompacted returns the revision below which versions may be missing on this member.
 func (be *backend) maxCompacted() int64 {
-	// The key space can be ahead of its stores: it refuses old reads before a raft snapshot is installed.
+	// The key space can have a higher compacted revision than its stores, because it starts to refuse reads of old
+	// versions before a raft snapshot is installed.
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())

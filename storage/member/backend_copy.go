@@ -28,8 +28,8 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// Scan the live state instead. Copying can fail because the disk is full, which is when an operator needs the
-		// scan most.
+		// Do not give up the scan. Copying can fail on a full disk, and an operator needs the scan most when the disk
+		// is full.
 		be.cfg.Logger.Warn("cannot copy the database for a scan; scanning the live database instead", "error", err)
 		defer be.cache.LimitGrowth()()
 		return fn(be.state)

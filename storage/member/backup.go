@@ -69,7 +69,7 @@ type Checkpoint struct {
 	Files []CheckpointFile
 }
 
-// Checkpoint flushes the state and hard-links its tables, for a backup. If this member can reach a quorum, the
+// Checkpoint flushes the state and hard-links its sstables, for a backup. If this member can reach a quorum, the
 // checkpoint includes every write acknowledged before the call. Otherwise the latest writes may be missing.
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
@@ -98,7 +98,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
 		// Choose a revision that all groups have applied. The groups are not paused, because that would delay writes.
-		// So the files may also contain later changes, which a restore drops (mvcc.Adopt).
+		// So the checkpoint's files may also contain later changes, which a restore drops (mvcc.Adopt).
 		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -130,11 +130,11 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to take a checkpoint while no bulk delete is still writing its tombstones. After
-// that many, the backup accepts an unfinished bulk delete.
+// maxBulkTries limits the attempts to get a checkpoint without an unfinished bulk delete, one that is still writing its
+// tombstones. After that many attempts, the backup accepts an unfinished bulk delete.
 //
-// The retries help only older releases. If they restore an unfinished bulk delete, it also deletes keys that are
-// written later. This release removes it during the restore ([mvcc.Adopt]).
+// The retries help only older releases. After a restore by such a release, an unfinished bulk delete also deletes keys
+// that are written later. This release removes the bulk delete during the restore ([mvcc.Adopt]).
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
@@ -194,8 +194,8 @@ func (c *Checkpoint) Open(f CheckpointFile) (io.ReadCloser, error) {
 	return c.backups.cfg.FS.Open(c.backups.cfg.FS.PathJoin(c.dir, f.Name))
 }
 
-// Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of tables are cached across
-// checkpoints.
+// Sum returns the SHA-256 of a file, and the number of bytes read to compute it. The sums of sstables and blob files
+// are cached across checkpoints.
 func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Size]byte, read int64, err error) {
 	s := c.backups
 	s.mu.Lock()

@@ -27,10 +27,12 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment is the newest timestamped revision up to the Mark's revision, and its time in Unix milliseconds.
+	// Moment holds two values: the newest timestamped revision up to the Mark's revision, and that timestamp in Unix
+	// milliseconds.
 	//
-	// Two clusters that were restored from one backup use the same revision numbers, but at different times. So does a
-	// cluster before and after a rollback. The timestamp tells them apart, even after a compaction.
+	// Two clusters that were restored from one backup use the same revision numbers, but at different times. The same
+	// is true of one cluster before and after a rollback. The timestamp tells such revisions apart, even after a
+	// compaction.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
 	// --force-new-cluster.
@@ -46,7 +48,8 @@ type lineage struct {
 // The Mark also stores journalPos, a position in the [leaseJournal]. The next change set lists only the lease changes
 // after that position.
 //
-// REQUIRES: the caller got journalPos before it chose rev. A later position could skip lease changes made after rev.
+// REQUIRES: the caller got journalPos before it chose rev. Otherwise the next change set could miss lease changes made
+// after rev.
 //
 // REQUIRES: all groups have applied their changes up to rev.
 //
@@ -107,8 +110,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
-	// --force-new-cluster removes all other voters, and may lose changes that the backup already has. Assume that it
-	// was used if more than half of the Mark's voters have been removed.
+	// --force-new-cluster removes all other voters, and may lose changes that the backup already has. If more than half
+	// of the Mark's voters have been removed, assume that this flag was used.
 	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}

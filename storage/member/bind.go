@@ -80,10 +80,10 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a member looks for an existing cluster when it first starts.
+// checkNewTimeout is how long a member, at its first start, looks for an existing cluster.
 //
-// It is short, as in etcd, because it often expires in a new cluster. Peers that are still starting accept connections,
-// but cannot answer yet.
+// The timeout is short, as in etcd, because the members of a new cluster often wait for all of it: peers that are still
+// starting accept connections, but cannot answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first
@@ -144,8 +144,9 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// Another member in --initial-cluster is not in the running cluster either. So we may really be forming a new
-		// cluster, and the peer that answered may be the misconfigured one. It must not keep us from starting.
+		// The running cluster lacks both this member and another member of --initial-cluster. So we may really be
+		// forming a new cluster, and the peer that reported the running cluster may be misconfigured. That peer must
+		// not keep us from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",

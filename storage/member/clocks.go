@@ -63,7 +63,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	var unknown *peer.RemoteError
 	if errors.As(err, &unknown) {
 		// The other member runs Pebbledash's first release, which does not implement the peer RPC methodTime. That
-		// release uses the wall clock, so assume an offset of zero.
+		// release uses the wall clock. Assume that the two members' clocks agree, and return an offset of zero.
 		return 0, nil
 	}
 	if err != nil {

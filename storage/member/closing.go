@@ -51,7 +51,7 @@ func (m *Member) Close() error {
 			m.stop()
 			return m.close()
 		}))
-		// Call stop here too, because the task above never reaches it if the leadership handover hangs.
+		// If the leadership handover hangs, the task above never reaches m.stop. So call m.stop here too.
 		m.stop()
 	})
 	return err
@@ -62,7 +62,9 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		failed = nil // The member was removed from the cluster. Its databases still work, so wait for a normal close.
+		// Removal from the cluster leaves the member's databases working, so allow the full closeLimit for closing
+		// them.
+		failed = nil
 	}
 	select {
 	case <-closed.done:

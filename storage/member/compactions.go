@@ -22,7 +22,8 @@ type compactions struct {
 	// decided is the revision of the newest compaction that the core group has applied. It is a copy of pending.Decided
 	// that can be read without mu.
 	decided atomic.Int64
-	// next is the revision of the oldest pending compaction, or 0. It is a copy that can be read without mu.
+	// next is the revision of the oldest pending compaction, or 0. It is a copy of pending.First() that can be read
+	// without mu.
 	next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
@@ -57,10 +58,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// A compaction has two steps: refusing reads below rev, and compacting the stores. A raft snapshot may have
-		// done the first step already (see Space.RaiseFloor), but the second is still needed.
+		// A compaction has two steps: refusing reads below rev, and raising each store's compacted revision. A raft
+		// snapshot may have done the first step already (see Space.RaiseFloor), but the second is still needed.
 		//
-		// Holding c.mu makes [compactions.lastEffective] see all stores change at once.
+		// Because c.mu is held, [compactions.lastEffective] sees the new revision in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

@@ -101,8 +101,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 			return c, again, err
 		}
 		// Members with a different compacted revision have incomparable checksums, so compare their live keys instead.
-		// compareAt assumed that they agree, and may have stopped early. If no majority agrees after all, compare once
-		// more, and wait for every member's checksum.
+		// compareAt assumed that these members agree, and may have stopped early. If no majority agrees after all,
+		// compare once more, and wait for every member's checksum.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err

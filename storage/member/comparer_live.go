@@ -84,8 +84,8 @@ func (cp *comparer) compareLive(
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The live keys did not break the tie, so keep the first result. Either a member did not answer, or the tied
-		// members all have the majority's live keys.
+		// The earlier comparison, c, was a tie. The live keys did not break that tie, so keep c. Either a member did
+		// not answer, or the tied members all have the majority's live keys.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

@@ -59,7 +59,7 @@ const (
 	etcdName     = "member"
 	etcdSnapName = "member/snap"
 
-	// lostAndFound exists if the directory is the root of a file system.
+	// lostAndFound is the name of a subdirectory that exists at the root of a file system.
 	lostAndFound = "lost+found"
 
 	// FixturesName is the directory of self-signed certificates, as in etcd. It may exist before the data
@@ -282,13 +282,13 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	return dir, err == nil && len(rows) == 0, err
 }
 
-// StateDir returns the directory of the state. It exists once Bind has returned.
+// StateDir returns the directory of the state. The directory exists once Bind has returned.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
 // HistoryDir returns the directory of the history, which might not exist.
 func (d *DataDir) HistoryDir() string { return d.path(historyName) }
 
-// checkpointsDir returns the directory of checkpoints, which might not exist.
+// checkpointsDir returns the directory for checkpoints. The directory might not exist.
 func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
 // Close unlocks the directory. The caller must close the databases in the directory first.
@@ -340,10 +340,11 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Newer formats keep the raft logs in raft/, but it may be missing while the logs are still in Pebble, in log/.
+		// Newer formats keep the raft logs in raft/, but that directory may be missing while the logs are still in
+		// Pebble, in log/.
 		//
-		// log/ counts as a Pebble database if it has files. It also counts if state/ is empty, as on a joining member
-		// before its first start. Otherwise it is just a mount point.
+		// log/ counts as a Pebble database if it has files, or if state/ is empty, as on a joining member before its
+		// first start. Otherwise log/ is just a mount point.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -492,8 +493,8 @@ func (d *DataDir) makeDir() error {
 	// Also sync the parents that already existed. An earlier process may have created them, and been killed before it
 	// could sync them.
 	for i, parent := range parents {
-		// A parent might not allow a sync, for example because it is read-only. Ignore that if we have created nothing
-		// in it. An earlier process presumably could not create anything there either.
+		// A parent might not allow a sync, for example because it is read-only. Ignore the failed sync if we have
+		// created nothing in that parent. An earlier process presumably could not create anything there either.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}
@@ -519,8 +520,8 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logDir, unusedLogDir = unusedLogDir, logDir
 	}
-	// Older formats keep the raft logs in log/, and newer ones in raft/. Remove the directory that v's format does not
-	// use. An earlier start may have created it and left it empty.
+	// Older formats keep the raft logs in log/, and newer ones in raft/. Remove the directory that v.format does not
+	// use. An earlier start may have created that directory and left it empty.
 	if err := d.checkRemoved(unusedLogDir, d.fs.Remove(d.path(unusedLogDir))); err != nil {
 		return err
 	}
@@ -621,7 +622,7 @@ func (d *DataDir) takeLock() error {
 	return fmt.Errorf("%w: %s is locked by %s (%w)", ErrLocked, d.dir, d.holder(), err)
 }
 
-// writeHolder records which process has the lock. The file need not be durable.
+// writeHolder writes a file that names the process that has the lock. The file need not be durable.
 func (d *DataDir) writeHolder() error {
 	host, err := os.Hostname()
 	if err != nil {

@@ -31,7 +31,7 @@ type env struct {
 	// ended.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
-	// The channel failed is closed once an error is stored in env.failure.
+	// failed is a channel that is closed once an error is stored in env.failure.
 	failed chan struct{}
 }
 
@@ -78,8 +78,8 @@ func (e *env) err() error {
 
 // hold keeps the databases open until release is called. It returns false if the member has stopped.
 //
-// Pebble panics if a closed database is used. So a goroutine must call hold before it reads, unless it was started by
-// env.run.
+// Pebble panics if a closed database is used. So any goroutine that env.run did not start must call hold before
+// reading.
 func (e *env) hold() bool {
 	e.startMu.RLock()
 	defer e.startMu.RUnlock()
@@ -90,7 +90,7 @@ func (e *env) hold() bool {
 	return true
 }
 
-// release lets the databases close again. Call it once after each successful call of [env.hold].
+// release undoes [env.hold], so that the databases can be closed. Call it once after each successful call of hold.
 func (e *env) release() { e.workers.Done() }
 
 // withDatabases calls fn and keeps the databases open until fn returns. fn's context ends when the member stops.

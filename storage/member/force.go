@@ -41,9 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Core's log is behind another group: that group has its part of a multi-group change that core has not logged. The
-	// new cluster would have half a transaction. Refuse before any log is modified, so that the member can still rejoin
-	// its old cluster.
+	// Refuse if another group has its part of a multi-group change that core has not logged. The new cluster would have
+	// half a transaction. Do so before any log is modified, so that the member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -88,7 +87,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 func (m *Member) mightBeInOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
 		// The member list might still be the one from before --force-new-cluster, so it cannot tell old peers from new
-		// ones. Refuse them all until this member has become the sequencer.
+		// ones. Refuse all peers until this member has become the sequencer.
 		return true
 	}
 	// Refuse unknown peers, because the old cluster may have added them while this member was down. Allow anonymous
@@ -104,7 +103,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 //   - a group has applied its part of a multi-group change, but core has not, or
 //   - the compacted revision is above the current revision.
 //
-// Call it when an epoch begins. forceNewCluster would be too early, because the logs are not applied yet.
+// Call checkNotHalfRestored when an epoch begins. The check cannot be part of forceNewCluster, which runs before the
+// logs are applied.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil

@@ -27,9 +27,9 @@ import (
 // refused if it cannot read the level (serveJoin). Backups omit formatsTable, so a restored cluster starts again at the
 // first level.
 
-// formatsTable names the table that stores the format level. Its only row has the key formatsLevel, and holds the level
-// in decimal. If the row is missing, the level is group.FirstFormats. Both strings are part of the file format, and
-// should not be changed.
+// formatsTable names the table that stores the format level. The table's only row has the key formatsLevel, and holds
+// the level in decimal. If the row is missing, the level is group.FirstFormats. The values of formatsTable and
+// formatsLevel are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
@@ -65,8 +65,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// The data directory usually has this level already. But a joining member copies its first level from a peer, and
-	// that peer may have been lagging.
+	// The data directory usually records the level from formatsTable already. But a joining member initially takes its
+	// level from a peer, and that peer may have been lagging.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -175,8 +175,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles the peer RPC methodFormats. It returns the newest format level that this member can read. If the
-// request carries a higher level than the data directory has, serve first records that level there.
+// serve handles the peer RPC methodFormats. It returns the newest format level that this member can read. Before
+// answering, serve raises the data directory's level to the one in the request, if that is higher.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

@@ -37,8 +37,8 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// Reject a member that does not reply within an election timeout. It may be behind a busy link, and would be a slow
-	// sequencer.
+	// Reject a member that does not reply within an election timeout. Such a member may have a busy network link, and
+	// would be a slow sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)

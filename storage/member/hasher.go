@@ -48,8 +48,8 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// The stores passed in may be a copy, so read the compacted revision only now. An earlier value could miss a
-		// compaction that has already deleted versions from that copy.
+		// Read the compacted revision only now, after the stores have been copied. A value read before the copy was
+		// made could miss a compaction that has already deleted versions from the copy.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
@@ -80,7 +80,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 			return hash, compacted, err
 		}
 		// A compaction at rev took effect during this attempt, so the checksum omits the freed versions. Retry, to use
-		// the hash that the [scrubber] saves before it deletes them.
+		// the hash that the [scrubber] saves before it deletes those versions.
 	}
 }
 

@@ -27,7 +27,8 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing measure how long each replica has been stalled in applying and in committing entries.
+	// applying measures, for each replica, how long it has been stalled in applying entries. committing does the same
+	// for stalls in committing them.
 	applying, committing []stallCounter
 	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter

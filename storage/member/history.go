@@ -67,7 +67,7 @@ func (kh *keyHistory) open() {
 	}
 }
 
-// timesHorizon returns the time before which the timestamps of revisions are deleted.
+// timesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted.
 func (kh *keyHistory) timesHorizon() time.Time {
 	longest := 24 * time.Hour
 	if c := kh.cfg.History; c != nil {
@@ -116,8 +116,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
-		// We want the last revision at or before at.Time. All groups share one sequence of revisions, so a later
-		// revision in any group is an upper bound.
+		// We want the last revision at or before at.Time. All groups share one sequence of revisions, so any group's
+		// first revision after at.Time is an upper bound.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -139,11 +139,11 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks a result as incomplete if its start time t is older than this member's timestamps. It does so
-// by raising h.Since, the revision from which the result is complete.
+// noteUnknownTime marks a result as incomplete if the requested start time t is older than this member's timestamps. It
+// does so by raising h.Since, the revision from which the result is complete.
 //
-// For example, t is 9:00, and the oldest timestamp is 12:00. The read then starts at the last revision before 12:00,
-// and misses the versions that were replaced during the morning.
+// For example, t is 9:00, and the oldest timestamp is 12:00. The revision of 9:00 is unknown, so the read starts just
+// before the revision of 12:00. It misses the versions that were replaced during the morning.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -155,8 +155,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's timestamps begin after t. That is harmless if the group was simply idle until then. Mark the
-		// result as complete only from m on if there is a sign of missing timestamps:
+		// This group's first timestamp, m, lies after t. That is harmless if the group was simply idle until then. But
+		// if there is one of these signs of missing timestamps, report that the result is incomplete before m:
 		//   - The read starts right before m, at a revision that has no timestamp.
 		//   - m is so old that earlier timestamps may have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
@@ -202,7 +202,7 @@ type extent struct {
 	droppedSlots int64
 }
 
-// extentOf returns how far back this member's history reaches. The history store may be nil.
+// extentOf returns how far back this member's history reaches. The argument may be nil.
 func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
 		e.droppedSlots = a.Slots.Load()
@@ -234,8 +234,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if versions were dropped during a read, so that the result is less
-// complete than its header h has announced. Call it after the read, with the extent from before the read.
+// checkNotDropped returns ErrVersionsDropped if versions were dropped during a read, leaving the result less complete
+// than its header h has announced. Call it after the read. oldExtent is the history's [extent] from before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {

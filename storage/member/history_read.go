@@ -53,8 +53,8 @@ type VersionsHead struct {
 	Since int64
 	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
-	// Partly is true if some of the requested keys have no history. The versions of those keys reach back only to the
-	// last compaction.
+	// Partly is true if the history is not kept for some of the requested keys. The versions of those keys reach back
+	// only to the last compaction.
 	Partly bool
 	// NotKept names the resources that may lack versions because the history is turned off for them (see
 	// history.Store.NotKept). It is set only if From is below the compacted revision.
@@ -102,9 +102,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The response header tells the caller how far back the history reaches. For a single key, send it only after
-	// reading the first page. If old versions are dropped during that read, the header reflects it, and the request
-	// need not fail.
+	// The response header tells the caller how far back the history reaches. For a single key, send the header only
+	// after reading the first page. If old versions are dropped during that read, the header reflects their loss, and
+	// the request need not fail.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -300,8 +300,9 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that only seem current at the start of the requested interval. This happens if
-// the history has a gap. For example, it has a key's put, but the key's deletion fell into the gap.
+// hideStale removes from w the versions that only seem current at the start of the requested interval. A gap in the
+// history can make a version seem current. For example, the history has a key's put, but the key's deletion fell into
+// the gap.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -309,11 +310,11 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// Did v's key still exist at From, the start of the requested interval? A gap lies between v and From,
-				// and may hide a deletion. The key's first version after From gives the answer:
+				// The history has a gap between v and From, the start of the requested interval. The gap may hide a
+				// deletion. To learn whether v's key still existed at From, look at the key's first version after From:
 				//
-				//   - There is none: drop v. The history store holds only superseded versions, so the key was deleted
-				//     in the gap.
+				//   - There is no such version: drop v. The history store holds only superseded versions, so the key
+				//     was deleted in the gap.
 				//   - It is a put with a different create revision: drop v. The key was deleted and created again.
 				//   - Otherwise keep v.
 				next := window{
@@ -341,8 +342,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Versions first had to finish a bulk delete, and found that this replica has diverged. The delete is finished
-		// anyway, so log the error and retry. No version has been read yet, so none is added twice.
+		// Store.Versions first had to finish a bulk delete, and found that this replica has diverged. The delete is
+		// finished anyway, so log the error and retry. No version has been read yet, so none is added twice.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

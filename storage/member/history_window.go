@@ -33,8 +33,8 @@ type window struct {
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
-	// hi is the exclusive end of the page, valid only if hasHi is true. A page starts without an end. When it grows too
-	// large, shrink drops the last versions and sets hi to where the next page begins.
+	// hi is the exclusive end of the page, valid only if hasHi is true. A new page has no end. When the page grows too
+	// large, window.shrink drops the last versions and sets hi to where the next page begins.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
@@ -42,8 +42,8 @@ type window struct {
 
 	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
-	// sawNewer and sawOlder record whether lastKey has a version inside the requested interval, and one before it. The
-	// interval is (head.From, head.To].
+	// sawNewer records whether lastKey has a version inside the requested interval, (head.From, head.To]. sawOlder
+	// records whether lastKey has a version that is older than the interval.
 	sawNewer, sawOlder bool
 }
 
@@ -139,9 +139,9 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Of a key's versions from before the requested interval, only the newest is needed. Versions arrive in
-				// any order, so that might not be v. Do not split them between pages: end this page before the key's
-				// first version.
+				// Of a key's versions from before the requested interval, only the newest is needed. It might not be v,
+				// because versions arrive in any order. So keep all these old versions on one page: end this page
+				// before the key's first version.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -204,8 +204,8 @@ func countURLs(members []Info) int {
 
 // askFirst asks all urls concurrently for their member lists, and returns the first answer.
 //
-// A joining member passes its peer URLs as selfURLs, because some peers might not know of it yet. askFirst then prefers
-// the first answer that lists one of these URLs. If none does, it returns the last answer.
+// Some peers might not know of a joining member yet, so such a member passes its peer URLs as selfURLs. In that case
+// askFirst returns the first answer that lists one of selfURLs, or the last answer if none does.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()

@@ -46,7 +46,7 @@ type laggards struct {
 type laggard struct {
 	to, term uint64
 	state    laggardState
-	// keepAfter is a log index. The leader keeps all later entries for this replica, unless the replica's state is
+	// keepAfter is a log index. The leader keeps all later entries for this replica, unless laggard.state is
 	// laggardFailed.
 	keepAfter uint64
 	// failures counts consecutive failed snapshots. reason is the text of the last error.
@@ -113,8 +113,8 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether l stands for raft's latest snapshot request for its replica. Each request gets a new laggard,
-// which replaces the previous one.
+// isLast reports whether l stands for raft's latest request to send a snapshot to the replica l.to. Each request gets a
+// new laggard, which replaces the previous one.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -143,10 +143,10 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 }
 
 // needsSnapshot reports whether member id is still waiting for a snapshot, because the last attempt in the given raft
-// term failed. [handover.canBeSequencer] uses it to avoid choosing a member that is far behind.
+// term failed. [handover.canBeSequencer] uses the result to avoid choosing a member that is far behind.
 //
-// It returns false while a snapshot is being sent. The receiver then declines the role itself (see
-// serveAppliedIndexes).
+// needsSnapshot returns false while a snapshot is being sent. The snapshot's receiver then itself declines to become
+// the sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -55,8 +55,8 @@ func (p *leaderPlacer) loop(ctx context.Context) {
 				p.ticksSinceMove[i]++
 			}
 			p.placeLeaders()
-			// Resend the sequencer's [revline.Promise], in case it was lost. The other members need it to advance their
-			// closed revision.
+			// Resend the sequencer's [revline.Promise], in case it was lost. Without the promise, the other members
+			// cannot advance their closed revision.
 			p.promises.send()
 			p.pauses.tick()
 			p.health.tick()
@@ -220,8 +220,9 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, and a new campaign would abort it. Allow one tick for each of its two disk
-			// syncs: the candidate's, and then the voters'. Add rank, so that the members still take turns.
+			// An election is under way, and a new campaign would abort it. Allow one tick for each of the election's
+			// two disk syncs: the candidate's, and then the voters'. Add this member's rank, so that the members still
+			// take turns.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)
@@ -239,8 +240,8 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Tell a dead sequencer from one that was only demoted. A dead one fell silent well before the election. A
-		// demoted one falls silent after it, because followers send each other no raft messages.
+		// Distinguish a dead sequencer from one that was only demoted. A dead one fell silent well before the election.
+		// A demoted one falls silent after it, because followers send each other no raft messages.
 		//
 		// Keep waiting for a demoted sequencer. It still answers calls, and can report which writes had no effect.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2

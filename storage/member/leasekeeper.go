@@ -69,7 +69,8 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	ttl, reset, err := lk.leases.Renew(ctx, id)
 	if errors.Is(err, lease.ErrNotFound) {
 		// Confirm that this member is still the sequencer. A deposed sequencer does not know the leases that its
-		// successor has granted. If it answered "not found", the client would stop renewing a live lease.
+		// successor has granted. If a deposed sequencer answered "not found", the client would stop renewing a live
+		// lease.
 		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}

@@ -76,7 +76,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 // slowApply is the default of etcd's --warning-apply-duration.
 const slowApply = 100 * time.Millisecond
 
-// Observe implements prometheus.Observer. It records how long a batch of applied entries took to commit.
+// Observe implements prometheus.Observer. It records how long it took to write the effects of a batch of log entries to
+// the state.
 func (m *metrics) Observe(seconds float64) {
 	m.commit.Observe(seconds)
 	if seconds > slowApply.Seconds() {
@@ -99,9 +100,8 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation records the outcome of an attempt to get the revision for a linearizable read. It counts nothing if the
-// attempt has succeeded or the client has given up. A server-side timeout counts as a slow read, and any other error as
-// a failed read.
+// confirmation counts a failed attempt to get the revision for a linearizable read. It counts nothing if err is nil or
+// the client has given up. A server-side timeout counts as a slow read, and any other error as a failed read.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

@@ -43,7 +43,7 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	// Free disk space before opening the databases, because the disk may be full. Partly received snapshots are safe to
+	// The disk may be full, so make room on it before opening the databases. Partly received snapshots are safe to
 	// delete, because the leader sends them again.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err

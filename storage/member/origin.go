@@ -98,8 +98,8 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// An older release restored this member, and wrote no ORIGIN file. The raft log is not bootstrapped, so the member
-	// has never run. Core therefore still has the revisions at which it was restored.
+	// The ORIGIN file is missing because an older release restored this member. The raft log is not bootstrapped, so
+	// the member has never run. The core group therefore still has the revisions that the restore gave it.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }

@@ -14,7 +14,7 @@ type pauses struct {
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
 	// doubtUntil is the time until which this member doubts that it is still the sequencer: one election timeout after
-	// the last suspension was detected. It is measured like lastTick.
+	// it last detected that the process had been suspended. The time is stored as a duration since env.began.
 	doubtUntil atomic.Int64
 }
 

@@ -24,7 +24,7 @@ func MakePrivate(dir string) error {
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
 		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
-		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // The entry may be a symbolic link to another disk.
+		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // The path may be a symbolic link to another disk.
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
 				if filepath.Base(path) == lostAndFound {
@@ -42,5 +42,5 @@ func MakePrivate(dir string) error {
 	return first
 }
 
-// OthersMode holds the permission bits for group and others. A member's files must not have these bits.
+// OthersMode holds the Unix permission bits for "group" and "others". A member's files must not have these bits.
 const OthersMode = 0o077

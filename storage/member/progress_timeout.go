@@ -37,8 +37,8 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls progress until the value stops changing, a poll fails, or ctx ends. As an exception, a failed first
-// poll is retried.
+// waitForIdle polls the progress function until its result stops changing, a poll fails, or ctx ends. As an exception,
+// a failed first poll is retried.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()

@@ -40,7 +40,7 @@ const (
 	// member then raises the level of its data directory to at least that value. methodFormats may be called on any
 	// member.
 	methodFormats
-	// methodTime asks a member for its current time. It may be called on any member.
+	// methodTime asks a member for that member's current time. Any member serves this method.
 	methodTime
 	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
 	methodAppliedIndexes

@@ -31,8 +31,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Register the receiving replica now, and not on the background goroutine. The registration keeps the log entries
-	// after the snapshot from being truncated.
+	// Register the receiving replica now, and not on the background goroutine. The registration prevents the truncation
+	// of the log entries that follow the snapshot.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
@@ -139,8 +139,8 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 }
 
 // checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A corrupt member must not send
-// snapshots, because they would copy the damage to a healthy member. The two corrupt members could then form a majority
-// when the members compare their checksums.
+// snapshots, because they would copy the damage to a healthy member. The sender and the receiver could then form a
+// majority when the members compare their checksums.
 func (rt *raftTransport) checkNotCorrupt() error {
 	_, rows, err := rt.records.get(alarm.Table)
 	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.id.MemberID}.Row()]; isNamed {

@@ -40,13 +40,14 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		return len(msg.GetContext()) == 0 // A heartbeat with a context is urgent: linearizable reads wait for it.
+		// A heartbeat with a Context field must not be delayed, because linearizable reads wait for it.
+		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An append without entries carries only the commit index. The sequencer can delay it, because the commit index
-		// alone is of no use to the receiver. To advance its revision, the receiver also needs the next entry or
-		// [revline.Promise].
+		// An append without entries carries only the commit index. The sequencer can delay such an append, because the
+		// commit index alone is of no use to the receiver. To advance its revision, the receiver also needs the next
+		// entry or [revline.Promise].
 		//
-		// Any other leader sends it at once, because the sequencer needs the commit index to answer requests.
+		// Any other leader sends the append at once, because the sequencer needs the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe

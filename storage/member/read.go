@@ -32,10 +32,10 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
 // revision includes every write acknowledged before the call.
 //
-// checkedVersion is the version of the table, such as the auth table, that the caller used to check the request. It is
-// zero if there was no check. If the table has changed since, Read fails with evaluate.ErrRecordsChanged. A
-// linearizable read detects every change acknowledged before the call, and a serializable read only those applied on
-// this member.
+// If the caller has checked the request against a table of cluster records, such as the auth table, checkedVersion is
+// that table's version. Otherwise it is zero. If the table has changed since the check, Read fails with
+// evaluate.ErrRecordsChanged. A linearizable read detects every change acknowledged before the call, and a serializable
+// read only those applied on this member.
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
 ) (evaluate.Result, error) {
@@ -205,8 +205,9 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes in the main revision rev, or returns mvcc.ErrCompacted. forEach walks the
-// changes as Member.Changes does, and may be called once. The caller must call release to close the view.
+// ChangesAt opens a view of the changes whose main revision is rev, or returns mvcc.ErrCompacted. The returned forEach
+// function walks the changes as Member.Changes does, and may be called once. The caller must call release to close the
+// view.
 //
 // REQUIRES: rev is closed, that is, this member has applied everything up to rev.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {

@@ -55,7 +55,7 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 }
 
 // askPoints asks the sequencer for the revision to read at (a [revline.Point]), and passes the answer to all the reads
-// that were waiting before the call. It repeats this until no read is waiting.
+// that were waiting before it asked. It repeats this until no read is waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {

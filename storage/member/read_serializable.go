@@ -28,8 +28,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	// Clients may have seen a revision above the closed one, because one group can be ahead of the others. Read at the
-	// higher revision if the requested groups have applied it, so that clients do not see the revision go back. This
-	// shortcut is for a former sequencer, which knows which of its changes are still unapplied.
+	// higher revision if the requested groups have applied it, so that clients do not see the revision go back. Only a
+	// former sequencer does this, because it knows which of its changes are still unapplied.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
@@ -48,8 +48,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 
 // closedRevision returns the closed revision: the revision up to which this member has applied every change.
 //
-// Clients may already have seen a higher revision, because one group can be ahead of the others. So that they do not
-// see it go back, closedRevision first waits up to an election timeout for the other groups.
+// Clients may already have seen a higher revision, because one group can have applied more than the others. To keep
+// clients from seeing the revision go back, closedRevision first waits up to an election timeout for the other groups.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err

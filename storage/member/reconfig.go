@@ -117,7 +117,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
 			// This member might never apply its own removal, because the other members no longer talk to it. The local
-			// member list can therefore still include this member, so leave it out of the result.
+			// member list can therefore still include this member. So leave this member out of the result.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
@@ -193,8 +193,8 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	if !rc.unsettled.Load() {
 		return nil
 	}
-	// Propose an empty entry, and wait until it is applied. Entries are applied in order, so the outcome of the earlier
-	// change is then known.
+	// Propose an empty entry, and wait until it is applied. Entries are applied in order, so the outcome of any pending
+	// membership change is then known.
 	var applied atomic.Bool
 	err := rc.proposeUntil(ctx, applied.Load, func() {
 		rc.backend.core.SpreadCommitIndex(func() {
@@ -212,10 +212,11 @@ func (rc *reconfig) settle(ctx context.Context) error {
 // A member defers saving its commit index until it appends an entry. So commitExtraEntry proposes an empty entry in
 // each group, and waits up to an election timeout for these entries to be applied.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// The empty entry ensures that every majority includes a member that knows of the commit. Skip it in two cases:
+	// The empty entry ensures that every majority includes a member that knows of the commit. Skip the entry in two
+	// cases:
 	//   - With at most two voters, every majority includes all voters anyway.
-	//   - Without a quorum, the entry cannot commit. For example, an added member has not started yet. Acknowledge the
-	//     membership change now, as etcd does, before this member loses its leadership.
+	//   - Without a quorum, the entry cannot commit. For example, an added member has not started yet. This member is
+	//     then about to lose its leadership, so acknowledge the membership change now, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -264,9 +265,9 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand its role to another member first. Otherwise it could stop while
-		// the groups still need its vote. In a cluster of two, the remaining member might then never learn that the
-		// removal is committed.
+		// The sequencer must not remove itself, so hand its role to another member first. A sequencer that removed
+		// itself could stop while the groups still need its vote. In a cluster of two, the remaining member might then
+		// never learn that the removal is committed.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -395,8 +396,9 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// A removal reaches the other groups first, and core last. If it is still pending in core, copying core's
-			// members would add the member to the other groups again. So wait for any pending change first.
+			// The removal of a member reaches the other groups first, and core last. While the removal is pending in
+			// core, copying core's members would add the removed member to the other groups again. So wait for any
+			// pending change first.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

@@ -13,7 +13,7 @@ const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
 	// maxInflightEntries is the number of entries by which a learner may lag and still count as caught up. With a lag
-	// this small, the missing entries might simply be in flight.
+	// this small, the missing entries might simply be on their way to the learner.
 	maxInflightEntries = 16
 )
 
@@ -48,8 +48,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter or is ready for promotion. Tools promote a learner as soon as it
-// reports readiness, so the member must call waitInSync before it reports readiness.
+// waitInSync waits until this member is a voter, or is a learner that has caught up in every group. Tools promote a
+// learner as soon as it reports readiness, so the member must call waitInSync before it reports readiness.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -96,8 +96,8 @@ func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, 
 	return nil, rc.isCaughtUp(ctx, q)
 }
 
-// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable or too far behind in one group's log. It runs on
-// the group's leader, and answers askCaughtUp.
+// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable, or too far behind in the log of the group that q
+// names. isCaughtUp runs on that group's leader, and answers askCaughtUp.
 func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	all, err := rc.backend.replicas[q.Place].progress(ctx)
 	if err != nil {

@@ -30,8 +30,9 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// We are about to refuse a former member, which makes it stop. First make its removal durable in every group.
-	// Otherwise a crash could undo the removal here, and a group would wait for the stopped member's vote.
+	// We are about to refuse a former member, which makes it stop. First flush the state, so that the member's removal
+	// is durable in every group. Otherwise a crash could undo the removal here, and a group would wait for the stopped
+	// member's vote.
 	//
 	// Do not flush any earlier. A flush also makes the deletion of the member's address durable. After a restart, a
 	// group that still needs the member could not reach it.
@@ -76,9 +77,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A group needs a removed member as long as its configuration lists that member. It may need the member
-			// again if the voters forget the removal in a power loss. A voter rules that out by flushing its own state.
-			// A non-voter cannot, so it never refuses a removed member.
+			// A group needs a removed member as long as its configuration lists that member. The group may need the
+			// member again if the voters forget the removal in a power loss. A voter prevents this by flushing its own
+			// state. A non-voter cannot prevent it, so a non-voter treats every removed member as still needed.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -89,9 +90,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running load, which may have read a group's old configuration. Without the wait, we could return
-	// true just before that load stores a removed member as not refused. The caller would then skip the reload that
-	// corrects this.
+	// Wait for any running call of membership.load, which may have read a group's old configuration. Without the wait,
+	// we could return true just before that call records a removed member as not refused. The caller would then skip
+	// the reload that corrects this.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

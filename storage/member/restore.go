@@ -105,7 +105,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		return Restored{}, errors.Join(err, remove())
 	}
 	if _, isMember := dir.Identity(); isMember {
-		// Another process has filled the directory since it was found empty. Do not clean up.
+		// The directory was empty at the earlier check, but another process has filled it meanwhile. Do not clean up.
 		return Restored{}, errors.Join(fmt.Errorf("data directory %s already contains a member's data", cfg.Dir), dir.Close())
 	}
 	defer func() {
@@ -166,7 +166,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		made, top = append(made, parent), parent
 	}
 	// Refuse a broken symbolic link. Such a link looks like a missing directory, so the cleanup after a failed restore
-	// would remove it. A link is broken if its parent directory lists it but Stat fails.
+	// would remove the link. A link is broken if its parent directory lists it but Stat fails.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
 		// Call Stat again before reporting a broken link. Another process may have just created a directory of this
 		// name.

@@ -84,7 +84,7 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// ask is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The method must be
+// ask is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The RPC must be
 // idempotent.
 func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.withRequestTimeout(ctx)

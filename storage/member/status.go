@@ -15,8 +15,8 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is Member.Bytes plus the size of an empty store. It is reported as both the total size and the size in
-	// use, and counts against the quota. The size on disk differs: compression reduces it, and deleted data stays there
+	// DBSize is Member.Bytes plus the size of an empty store. DBSize is reported as both the total size and the size in
+	// use, and counts against the quota. The size on disk differs: data is compressed, and deleted data stays on disk
 	// until the next LSM compaction.
 	DBSize    int64
 	IsLearner bool

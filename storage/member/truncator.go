@@ -118,8 +118,8 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 
 // bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
-	// Log files are freed whole, so they can pin more than the entries' size. A log in Pebble reports no pinned bytes,
-	// so the entries' size counts there.
+	// Log files are freed whole, so they can pin more than the entries' size. A log that is stored in Pebble instead of
+	// in files reports no pinned bytes. For such a log, the result is the entries' size.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 

@@ -13,7 +13,7 @@ import (
 // forwards them to the sequencer.
 //
 // Most writes go straight into a [WriteBatch], which never blocks. A write that [WriteBatch.Add] refuses goes through
-// writePath.do. That method also uses a WriteBatch, but can block before and after it, in order to:
+// writePath.do. That method also uses a WriteBatch, but can block before and after using the batch, in order to:
 //   - wait for a sequencer
 //   - read cluster records, such as the auth table
 //   - count the keys of a range
@@ -95,9 +95,9 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// A large delete is retried after its keys are counted, which can take long. So check the table version, such
-		// as that of the auth table, before every attempt. There is no need to catch up first: a sequencer has applied
-		// every write that was acknowledged in earlier epochs.
+		// Check the table version, such as that of the auth table, before every attempt. A large delete is retried
+		// after its keys are counted, and the table can change during a long count. This member's copy of the table is
+		// recent enough for the check: a sequencer has applied every write that was acknowledged in earlier epochs.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -133,8 +133,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay after a failed count. The keys of a large delete cannot be counted while a large write or
-// a compaction is being applied ([mvcc.ErrUnsettled]), so the count is retried.
+// unsettledPause is the delay before the keys of a large delete are counted again. They cannot be counted while a large
+// write or a compaction is being applied ([mvcc.ErrUnsettled]).
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys that a large delete request would remove. The evaluator needs these counts, and has asked for

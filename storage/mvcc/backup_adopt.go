@@ -31,8 +31,8 @@ type Adopted struct {
 	Revoked int64
 }
 
-// revokedTTL is the TTL, in seconds, for a lease that was revoked after the backup's revision. Its
-// real TTL is unknown.
+// revokedTTL is the TTL, in seconds, with which Adopt recreates a lease that was revoked after the backup's revision.
+// The lease's real TTL is unknown.
 const revokedTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
@@ -115,7 +115,8 @@ func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
 	}
-	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep it from taking effect.
+	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep that compaction from
+	// taking effect.
 	s.DeferCompactions()
 	// Write any missing tombstones. The checkpoint may lack some if a raft snapshot was ingested while the checkpoint
 	// was taken.
@@ -153,7 +154,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// Applying d counted the bytes of all its tombstones. The remaining ones will now never be written.
+		// When d was applied, the bytes of all its tombstones were counted in advance. Subtract the tombstones that are
+		// still unwritten, because they will now never be written.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -244,7 +246,7 @@ func (ad *adopter) adoptCore() error {
 }
 
 // repairLeases performs step 3 of [Adopt]: it recreates the leases that group g's keys have but the checkpoint lacks.
-// Snapshots in etcd's format do the same (see noteLease in storage/snapshot).
+// The writer of etcd's snapshot files also recreates such leases (see noteLease in storage/snapshot).
 func (ad *adopter) repairLeases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
@@ -253,8 +255,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 			return err
 		}
 		if !there {
-			// The lease was revoked after the backup's revision. Its keys remain because step 1 undid their deletion,
-			// or because their group had not applied it yet.
+			// The lease was revoked after the backup's revision. Its keys remain because step 1 of [Adopt] undid their
+			// deletion, or because their group had not applied the deletion yet.
 			ad.found.Revoked++
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
@@ -267,8 +269,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in core that group g may attach keys to this lease. Even an existing lease can lack this record, if it
-		// was revoked and then granted again with the same ID.
+		// Record in core that group g may attach keys to this lease. Even an existing lease can lack this record, if
+		// the lease was revoked and then granted again with the same ID.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -9,12 +9,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay brings a restored backup forward by applying the changes that were made after it. It is not safe for
+// Replay brings a restored backup forward by applying the changes that were made after it. A Replay is not safe for
 // concurrent use.
 //
 // A restore takes these steps before it creates the raft logs:
 //
-//  1. [Adopt] rolls the checkpoint back to the backup's revision.
+//  1. The backup's Pebble checkpoint may hold changes beyond the backup's revision. [Adopt] rolls them back.
 //  2. A Replay adds the later changes, and ends with [Replay.Finish].
 //  3. A second Adopt makes the result the initial state, at the new revision.
 type Replay struct {

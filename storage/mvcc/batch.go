@@ -28,8 +28,8 @@ type Batch struct {
 	// main is the main revision that the batch is adding changes to.
 	// nextSub is the lowest sub-revision that the next change may have.
 	main, nextSub int64
-	// time is the timestamp for the next revision in the current log entry, in Unix milliseconds, or 0. An entry
-	// encodes a timestamp ahead of the revision that it belongs to.
+	// time is the timestamp for the next revision in the current log entry, in Unix milliseconds, or 0. In an entry's
+	// encoding, a timestamp precedes the revision that it belongs to.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -49,7 +49,7 @@ type Batch struct {
 	// putBytes is the total size of the keys and values that were put.
 	putBytes int64
 
-	// freeEvents holds unused events for the batch's next changes. They are allocated several at a time.
+	// freeEvents holds unused events for the batch's next changes. Events are allocated several at a time.
 	freeEvents []eventWithKV
 
 	*scratch
@@ -408,8 +408,8 @@ func (b *Batch) Len() int {
 	return b.pb.Len()
 }
 
-// Commit applies the batch and makes it visible. It does not sync, because the log is durable. It
-// must be called at most once, even if it fails.
+// Commit applies the batch and makes it visible. It does not sync, because the log is durable. Commit must be called at
+// most once, even if it fails.
 func (b *Batch) Commit() (Outcome, error) {
 	s := b.store
 	err := b.addIndex()
@@ -450,7 +450,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes or postponed deletions in b.detached.
+// commitBulk commits a batch that has BulkDeletes, or that has stale rows of the lease index to delete (b.detached).
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()

@@ -122,14 +122,14 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete revokes lease and has key within its bounds. Such a BulkDelete finds its keys
-// in the lease index, so the key's row there must not be deleted too early.
+// mayUseRow reports whether a BulkDelete revokes the given lease and has the given key within its bounds. Such a
+// BulkDelete finds its keys in the lease index, so the key's row there must stay until the BulkDelete has read it.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
 // needs reports whether a BulkDelete has yet to read key's row in the lease index. A BulkDelete that revokes a lease
-// reads the lease's rows in key order, so it needs only those ahead of its position.
+// reads the lease's rows in key order, so it needs only the rows that sort after its current position.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -138,8 +138,8 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether the lease index might be wrong in listing key under lease. A BulkDelete hides its keys at
-// once, but removes them from the index only later.
+// mayDetach reports whether the lease index might still attach the given key to the given lease, although the key is
+// deleted. A BulkDelete hides its keys at once, but removes them from the index only later.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -176,8 +176,9 @@ func (s *Store) pending() bulkDeletes {
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the list before opening the iterator. Otherwise a BulkDelete could finish in between, and the reader
-		// would see neither it nor its tombstones. One that is added in between is newer than the revision being read.
+		// Load the pending BulkDeletes before opening the iterator. Otherwise a BulkDelete could finish in between, and
+		// the reader would see neither it nor its tombstones. A BulkDelete that is added in between does not matter,
+		// because it is newer than the revision being read.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()
@@ -244,8 +245,8 @@ func (b *Batch) addBulk(r *effectReader) error {
 	b.next.Written += d.versionBytes()
 	b.deletes += d.Keys
 	b.bulk = append(b.bulk, d)
-	// Update [Store.LastBulk] before the batch is committed, so that it is never below the revision of a committed bulk
-	// delete.
+	// Update [Store.LastBulk] before the batch is committed, so that LastBulk is never below the revision of a
+	// committed bulk delete.
 	b.store.noteBulk(d)
 	b.out.Bulk = append(b.out.Bulk, d.BulkDelete)
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
@@ -298,8 +299,8 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	return d, nil
 }
 
-// viewBulk returns the BulkDeletes whose tombstones are not all written yet. It reads them from the same state of the
-// database that the iterator sees.
+// viewBulk returns the BulkDeletes whose tombstones are not all written yet. It reads the BulkDeletes from the given
+// iterator's view of the database.
 func (s *Store) viewBulk(it *engine.Iterator) (bd bulkDeletes, err error) {
 	lower, upper := s.group.bounds(tableBulk)
 	rows, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})

@@ -86,8 +86,9 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// s.Revision() counts only this group's changes, whereas a compaction is cluster-wide and can be ahead of it. A
-	// compaction takes effect only after all earlier changes are applied, so its revision is safe to read.
+	// s.Revision() counts only this group's changes, whereas a compaction is cluster-wide. So s.Compacted() can be the
+	// greater of the two. The compacted revision is safe to read, because a compaction takes effect only after all
+	// earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
@@ -122,7 +123,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// Reuse the iterator of bulk deletes. The lease's current keys are exactly those that a revocation at the next
+	// Find the keys as a bulk delete would. The lease's current keys are exactly those that a revocation at the next
 	// revision would delete.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)

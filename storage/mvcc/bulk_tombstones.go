@@ -19,9 +19,10 @@ type bulkKeys struct {
 	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
 	// range.
 	scan *Scanner
-	// attached is set only if the bulk delete revokes a lease. It iterates over that lease's keys in the lease index.
+	// attached is an iterator over a lease's keys in the lease index. It is set only if the bulk delete revokes a
+	// lease.
 	attached *engine.Iterator
-	// data is an iterator for looking up the versions of the lease's keys. It is nil unless the bulk delete removes a
+	// data is set only if the bulk delete revokes a lease. It is an iterator for looking up the versions of that
 	// lease's keys.
 	data *engine.Iterator
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
@@ -165,8 +166,8 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers means that this replica has diverged. The keys that it found for a [BulkDelete] differ in number or
-// total size from what the raft log entry records. The deletion is completed anyway.
+// ErrBulkDiffers means that this replica has diverged. The number or total size of the keys that the replica found for
+// a [BulkDelete] differs from the value in the raft log entry. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found keys " +
 	"whose count or total size does not match the raft log entry")
 
@@ -194,9 +195,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit leaves the lease index rows after d.at
-		// for this scan to delete (see bulkDeletes.needs). If the scan had already passed such a row, it could stay
-		// forever.
+		// NB: hold s.commitMu from this scan until d.at, the scan's position, is updated. Batch.Commit relies on the
+		// scan to delete the lease index rows that sort after d.at (see bulkDeletes.needs). Without the lock, the scan
+		// might already have passed such a row, which could then stay forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // Changes calls fn for every change in span with a main revision in [from, to]. The events are in revision order, and
-// have no PrevKv. The store must have applied all its changes up to the end of that range.
+// have no PrevKv. The store must have applied all its changes with revisions in [from, to].
 //
 // If from is below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails, Changes stops
 // and returns that error.
@@ -177,7 +177,8 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// Also read the last version before the revision range. A BulkDelete within that range may delete this version.
+		// Also read the newest version that is older than the revision range. A BulkDelete within that range may delete
+		// this version.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
 			if _, err := k.readEvent(it); err != nil {
 				return err

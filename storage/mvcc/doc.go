@@ -1,5 +1,5 @@
 // Package mvcc keeps one group's state in Pebble: every version of every key since the last
-// compaction (see [7] in gateway/doc.go).
+// compaction (see step [7] in gateway/doc.go).
 //
 // It applies committed effects, serves reads at any revision that is not compacted, and deletes compacted
 // versions in the background, which is called scrubbing. storage/evaluate decides whether a request changes the
@@ -28,8 +28,8 @@
 //
 // # Layout
 //
-// Every key begins with the group (2 bytes) and a table (1 byte); the engine's
-// version suffix is written as @main.sub (storage/engine/key.go).
+// Every Pebble key begins with the group's ID (2 bytes) and the letter of one of the tables below (1 byte). The
+// engine's version suffix is shown here as @main.sub (storage/engine/key.go).
 //
 //	table     key                         value
 //	'k' data  user key @main.sub          create, version, lease, value; empty for a tombstone

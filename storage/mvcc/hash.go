@@ -26,8 +26,9 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. The hash depends on the compacted revision, so HashKV uses the
-// highest one among the stores, and returns it. Pass minCompacted to hash as if a later compaction had happened.
+// HashKV is like Store.HashKV, but for several stores. The hash depends on the compacted revision. HashKV uses the
+// highest compacted revision among the stores, and returns that revision too. Pass minCompacted to hash as if a later
+// compaction had happened.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -38,8 +39,8 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Check this after opening the read views. Otherwise a compaction could delete versions between the check and the
-	// opening.
+	// Check the compacted revision after opening the read views. Otherwise a compaction could delete versions between
+	// the check and the opening.
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}

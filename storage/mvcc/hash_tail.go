@@ -2,9 +2,11 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts:
+// HashTail lets a member report the hash at the compacted revision, as etcd does. After a new compaction, that hash has
+// two parts:
 //
-//   - The head covers the versions up to the previous compaction that survive the new one. They can be read later.
+//   - The head covers the versions up to the previous compaction that survive the new one. These versions can still be
+//     read later.
 //   - The tail covers all changes between the two compactions. [Store.Scrub] deletes some of them, so a HashTail
 //     saves their checksum beforehand.
 type HashTail struct {
@@ -36,8 +38,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If no key is left, a quirk of etcd makes the head cover versions that the new compaction frees (see
-	// [HashKV]). They cannot be read later, so hash the head now too.
+	// If no key is left, a quirk of etcd makes the head of the hash (see [HashTail]) cover versions that the new
+	// compaction frees (see [HashKV]). These versions cannot be read later, so hash the head now too.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -68,8 +70,9 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at revision t.To, as if the compaction at t.To had not happened yet. It reads the head of the
-// hash from the stores, and appends the saved tail (see [HashTail]).
+// HashKV returns the hash at revision t.To, as if the compaction at t.To had not happened yet. It hashes the versions
+// up to t.From, which it reads from the stores, and combines the result with the saved checksum of the later changes
+// (see [HashTail]).
 //
 // compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {

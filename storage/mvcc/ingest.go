@@ -58,7 +58,7 @@ type Ingest struct {
 	afterReplaceHook func()
 }
 
-// NewIngest begins an ingest of a group's rows into db. It writes the tables to a new directory under dir.
+// NewIngest begins an ingest of a group's rows into db. The ingest writes sstables to a new directory under dir.
 // RemoveIngests cleans up after a crash.
 // REQUIRES: db and dir are both on fs.
 func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, error) {
@@ -200,8 +200,8 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// writeRestored writes the metaRestored row, with the snapshot's index and term. Call it before writing any row that
-// sorts later, because tables are written in key order.
+// writeRestored writes the metaRestored row, with the snapshot's index and term. Call writeRestored before writing any
+// row that sorts later, because sstables are written in key order.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the snapshot has no applied index")
@@ -244,7 +244,8 @@ func (in *Ingest) ConfState() []byte { return in.conf }
 // The snapshot may lack versions below that revision. The result is valid after the last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
-// Finish makes the tables durable. It fails if the last chunk has not arrived. It may be called more than once.
+// Finish makes the snapshot's sstables durable. It fails if the last chunk has not arrived. Finish may be called more
+// than once.
 func (in *Ingest) Finish() error {
 	if in.err != nil || in.finished {
 		return in.err
@@ -300,8 +301,9 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// The snapshot can hold bulk-deleted keys that have no tombstones yet. Register its bulk deletes before its rows
 	// become visible, so that readers skip those keys.
 	s.addIngestedBulk(in.bulk)
-	// NB: increment after registering the deletes, and before replacing the rows. Store.view relies on this order: if
-	// the count is unchanged, its list of bulk deletes covers the rows that it sees.
+	// NB: increment ingestCount after registering the bulk deletes, and before replacing the rows. Store.view relies on
+	// this order: if Store.view finds the count unchanged, the bulk deletes that it has loaded cover the rows that it
+	// sees.
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
 	// Replace the old rows with the new ones, atomically and durably.
@@ -385,9 +387,9 @@ func (s *Store) Restored() (index, term uint64, err error) {
 	return binary.BigEndian.Uint64(row), binary.BigEndian.Uint64(row[8:]), nil
 }
 
-// checkKey returns an error unless key is a valid key of one of the group's tables.
+// checkKey returns an error unless key is a valid Pebble key of the group (see Layout in doc.go).
 func (g GroupID) checkKey(key []byte) error {
-	// The shortest valid key consists of the group, the table and 0x00.
+	// The shortest valid key consists of the group's ID (2 bytes), a letter such as tableMeta, and 0x00.
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
 		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}

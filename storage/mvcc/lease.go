@@ -25,8 +25,9 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 
 // lostTTL is the minimum TTL, in seconds, to assume for a lease whose stored TTL is lost.
 //
-// Release c6eac26 could overwrite a lease's TTL with 0 when it wrote a lease checkpoint. By default only leases longer
-// than 300 seconds get checkpoints. So the lost TTL was at least that long, and at least the lease's remaining time.
+// The Pebbledash release c6eac26 could overwrite a lease's TTL with 0 when it wrote a lease checkpoint. By default only
+// leases longer than 300 seconds get checkpoints. So the lost TTL was at least 300 seconds, and no less than the
+// lease's remaining time.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

@@ -5,14 +5,14 @@ import "errors"
 // A long entry is a log entry that is too large for one Pebble batch. Its puts and deletes are written in several
 // batches, and only the last batch marks the entry as applied:
 //
-//  1. Until the last batch, the new rows are above the store's revision. Only reads that take no revision
-//     see them, such as LeaseKeys and those of storage/evaluate. Evaluation must see the changes of
+//  1. Until the last batch, the new rows are above the store's revision. Only reads that specify no revision
+//     see them, such as LeaseKeys and the reads in storage/evaluate. Evaluation must see the changes of
 //     entries in flight anyway.
 //  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
 //     after the restart and writes the same rows. Rows without a revision, such as records and
 //     compactions, are in the last batch.
 //  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
-//     so that Verify does not report them as damage.
+//     so that Verify does not report these rows as damage.
 //  4. WriteTombstones may run between batches. The rest of the entry might revoke a lease, so the keys of
 //     that lease must stay in the lease index (see attachedAgain).
 
@@ -66,16 +66,16 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of the batch's long entry, if it has one (see [Store.IsLong]). If the batch
-// completes a long entry, endLong also removes the marker that records the entry as partly written.
+// endLong writes the remaining rows of a long entry, if the batch has such an entry (see [Store.IsLong]). Once the
+// entry is completely written, endLong also removes the marker that records it as partly written.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
-	// After a crash, the batch might hold only entries that precede the partly written one. Keep the marker until the
-	// applied revision has caught up with it.
+	// A crash can leave a long entry partly written, and this batch might hold only entries that precede it. So keep
+	// the metaUnfinished marker until the applied revision has reached the revision in the marker.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -26,7 +26,7 @@ func (g GroupID) recordKey(dst []byte, table, key string) []byte {
 	return engine.AppendPrefix(append(append(dst, 0), key...))
 }
 
-// RecordsVersion returns the version of a table, which is the number of its changes.
+// RecordsVersion returns the version of a table of records. The version is the number of changes to the table.
 func (s *Store) RecordsVersion(table string) (int64, error) {
 	row, closer, err := s.db.Get(s.group.recordKey(nil, table, ""))
 	if errors.Is(err, engine.ErrNotFound) {

@@ -231,7 +231,7 @@ func (sc *Scanner) Head() (Head, error) {
 	return h, err
 }
 
-// Mod returns the main revision of the current version.
+// Mod returns the main revision of the key version at the scanner's position.
 func (sc *Scanner) Mod() int64 { return sc.head.Mod }
 
 func (sc *Scanner) fail(err error) {
@@ -268,8 +268,9 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// In protobuf, Value, CreateRevision, Version and Lease take no more bytes than in the stored row, because both use
-	// varints. So the row's size is an upper bound for those four. Add Key, ModRevision, tags and length prefixes.
+	// The fields Value, CreateRevision, Version and Lease take no more bytes in protobuf than in the stored row,
+	// because both encodings use varints. So the row's size is an upper bound for those four fields. Add Key,
+	// ModRevision, tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

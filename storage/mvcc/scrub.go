@@ -32,8 +32,8 @@ func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
 // CompleteFrom returns the lowest revision at which a read cannot miss versions that [Store.Scrub] has deleted.
 //
-// Use it to validate a read afterwards. [Store.Scrubbed] is unsafe for that, because it advances only after the
-// versions are gone. CompleteFrom advances before.
+// Call it after a read, to check that the read has missed nothing. [Store.Scrubbed] is unsafe for that check:
+// CompleteFrom advances before Scrub deletes the versions, but Scrubbed advances only afterwards.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
@@ -114,8 +114,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 }
 
 // scrubRound deletes compacted versions for one range of revisions. It works in steps, and each step acts as a small
-// compaction at its last revision (doc.go, invariant 4). This matters after a restart in the middle of a round: the
-// store then accepts reads from that revision on, until the real compaction takes effect again.
+// compaction at the step's last revision (doc.go, invariant 4). This matters after a restart in the middle of a round.
+// The real compaction may then have to take effect again (see [Store.DeferCompactions]). Until it does, the store
+// accepts reads from the last scrubbed revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -160,7 +161,8 @@ type scrubChange struct {
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
-		// A round deletes tombstones too, except those at its last revision. So revisit the previous round's last one.
+		// A round deletes tombstones too, except those at the round's last revision. So revisit the last revision of
+		// the previous round.
 		LowerBound: s.group.revsKey(nil, Revision{Main: r.from}),
 		UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1}),
 	})
@@ -210,8 +212,9 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced finds the older version that each change in r.changes has overwritten or deleted. If there is a
-// [Keeper], it can save these versions in the history. findAllReplaced shares the read view of the given iterator.
+// findAllReplaced finds the older version that each change in r.changes has overwritten or deleted. It offers these
+// versions to the [Keeper], if there is one, which can save them in the history. findAllReplaced shares the read view
+// of the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -239,7 +242,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 }
 
 // list reads this round's changes from the revision index into r.changes, in whole revisions. It stops before a
-// revision that is too large for a round. If that revision comes first, list sets r.tooLong and leaves it to scrubLong.
+// revision that is too large for a round. If that revision comes first, list sets r.tooLong and leaves the revision to
+// scrubLong.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -269,8 +273,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is how many changes findReplaced looks up between two calls of runtime.Gosched.
 const looksPerYield = 16
 
-// findReplaced looks up the older version that each change replaced. If there is a [Keeper], it can copy these versions
-// to the history before the scrub deletes them.
+// findReplaced looks up the older version that each change replaced. The [Keeper], if there is one, can copy these
+// versions to the history before the scrub deletes them.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -302,8 +306,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// A key can change several times in one revision, and byKey has the last change first. Only that change needs
-		// c.tombstone. An earlier tombstone is deleted as the version that the next change replaced.
+		// A key can change several times in one revision, and byKey lists these changes newest first. Only the newest
+		// needs c.tombstone. An earlier tombstone is deleted anyway, because the next change has replaced it.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -373,8 +377,9 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// A batch records a revision as scrubbed, so it must end between revisions. It must also get past r.last, which
-		// a round revisits, or it would record no progress.
+		// A batch records the revision up to which it has scrubbed, so it must not end within a revision. It must also
+		// get past r.last, or it would record no progress: a round revisits r.last, although that revision is already
+		// recorded.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break
@@ -433,7 +438,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 	return nil
 }
 
-// commitScrub commits a batch that deletes compacted versions, and records that Scrub has reached the given revision.
+// commitScrub commits a batch that deletes compacted versions. It also stores the given revision as Scrub's progress.
 // REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
 	s.scrubbing.Store(to)

@@ -12,24 +12,25 @@ import (
 // The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
 type Keeper interface {
 	// BeginRound starts a round, which lasts until Keeper.EndRound is called. The round covers the versions that were
-	// replaced at a revision in (from, to]. If the scrub abandons a round, later rounds deliver the same versions
-	// again.
+	// replaced at a revision in (from, to]. If the scrub abandons a round, the Keeper receives the same versions again
+	// in later rounds.
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
 	// BatchEnd returns the last revision of the batch that starts at rev. The scrub sorts each batch by key, so the
-	// Keeper ends a batch where versions must not mix. For example, the history ends one every ten minutes.
+	// Keeper ends a batch where versions must not mix. For example, the history has a separate batch for each
+	// ten-minute slot of revisions.
 	BatchEnd(rev int64) (last int64)
 	// Wants reports whether to keep a version of key. freedAt is the first compaction revision that frees the version.
 	// For example, a key is put at revision 3 and deleted at 7. freedAt is 7 for the put, and 8 for the tombstone.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives one version of a key. The record slice holds the version's encoded metadata and value, and is empty
-	// for a tombstone. Both slices are valid only during the call.
+	// Keep receives one version of a key. The last argument holds the version's encoded metadata and value, and is
+	// empty for a tombstone. Both slices are valid only during the call.
 	//
 	// Within a batch, the versions arrive in key order. The versions of one key arrive newest first.
 	Keep(key []byte, rev Revision, record []byte)
 	// EndRound ends the round that BeginRound started. The Keeper now has all compacted versions up to the given
-	// revision. It must make them durable before it returns, because the scrub may then delete them.
+	// revision. EndRound must make these versions durable before it returns, because the scrub may then delete them.
 	EndRound(to int64)
 }
 

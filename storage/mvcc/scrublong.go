@@ -10,8 +10,9 @@ import (
 // This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
 // million keys. Scrub deletes the compacted versions of those keys in many steps.
 //
-// After the first step, reads at earlier revisions would miss versions. A restarted store at first refuses only the
-// reads below its scrubbed revision. So the first step already records the long revision as scrubbed.
+// After the first step, reads at earlier revisions would miss versions, and so must be refused. But a restarted store
+// at first refuses only the reads below its scrubbed revision. So the first step already records the long revision as
+// scrubbed.
 //
 // A crash can thus leave the scrubbed revision unfinished. The first scrub after Open repeats that revision.
 
@@ -26,7 +27,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
 func (r *scrubRound) cutLong(main int64) {
-	// If the long revision is the next one to scrub, leave it to [Store.scrubLong].
+	// If the given revision is the next one to scrub, leave it to [Store.scrubLong].
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -117,8 +118,9 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong runs one step of scrubLong. It consumes changes from r.changes, and in the deleting pass removes the
-// versions that they replaced. It returns false if a raft snapshot has been ingested since the scrub started.
+// stepOfLong runs one step of scrubLong, and consumes changes from r.changes. In the second of scrubLong's two passes,
+// it also deletes the versions that these changes replaced. It returns false if a raft snapshot has been ingested since
+// the scrub started.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -127,7 +129,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// This is the first pass, and the [Keeper] has already received the versions. The second pass deletes them.
+		// This is the first of scrubLong's two passes. The [Keeper] has already received the versions that r.changes
+		// replaced, and only the second pass deletes them.
 		r.changes = nil
 		return true, nil
 	}
@@ -149,8 +152,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Even an unfinished revision is recorded as scrubbed (see the top of this file). The flag tells Scrub and
-		// ScrubPending that work remains.
+		// Even an unfinished revision is recorded as scrubbed (see the top of this file). s.partlyScrubbed tells Scrub
+		// and ScrubPending that work remains.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -27,11 +27,12 @@ type Store struct {
 	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
 	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while Scrub has processed only some of the changes at revision Store.scrubbed. Scrub
-	// records a very large revision as scrubbed before it finishes that revision (see scrublong.go).
+	// partlyScrubbed is set while Scrub has processed only some of the changes at revision Store.scrubbed. If a
+	// revision has very many changes, Scrub records it as scrubbed before processing them all (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once [Store.Scrub] has repeated the last scrubbed revision after a start or a raft snapshot. Scrub
-	// can record a revision before finishing it, so the work might have been cut short. Guarded by scrubMu.
+	// resumed is set once [Store.Scrub] has scrubbed revision Store.scrubbed again, after a start or a raft snapshot.
+	// The repetition is needed because Scrub can record a revision as scrubbed before the work is done, and the work
+	// might have been cut short. Guarded by scrubMu.
 	resumed bool
 	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
 	// no limit. Scrub adjusts the limit so that a round copies at most Keeper.MaxRoundBytes to the history.
@@ -51,8 +52,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, it has two kinds of writer. WriteTombstones holds both
-	// scrubMu and commitMu, so the applying goroutine needs only one of the two.
+	// bulk holds the pending BulkDeletes (bulk.go). After Open, only WriteTombstones and the applying goroutine change
+	// it. WriteTombstones locks both scrubMu and commitMu, so the applying goroutine needs only one of these locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
@@ -70,8 +71,8 @@ type Store struct {
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
-	// staged holds the pieces of an incomplete entry. An entry arrives in pieces if it is too long for the raft log
-	// (see staged.go). The applying goroutine owns this field.
+	// staged holds the pieces of an incomplete entry. An entry arrives in pieces if it is too large for a single raft
+	// entry (see staged.go). The applying goroutine owns this field.
 	staged      [][]byte
 	stagedBytes atomic.Int64
 	// unfinished tracks a log entry that is being written in several batches (see [Store.IsLong]). It holds the highest
@@ -93,7 +94,7 @@ type Store struct {
 	stats  statCounters
 }
 
-// Open opens the group's state in db, which may be empty.
+// Open opens the group's state in db. The database may be empty.
 func Open(db *engine.DB, group GroupID) (*Store, error) {
 	s := &Store{db: db, group: group, longBytes: defaultLongBytes}
 	applied, compacted, scrubbed, err := s.load()

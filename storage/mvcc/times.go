@@ -63,7 +63,7 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 }
 
 // Moments returns up to n revisions with their timestamps, in revision order. It starts at the last stamped revision at
-// or below rev, or at the oldest one if there is none.
+// or below rev. If all stamped revisions are above rev, it starts at the oldest of them.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -118,8 +118,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the timestamps that are older than t, even if their revisions can still be read. It keeps the
-// last of them, because a timestamp also dates the unstamped revisions that follow it.
+// ForgetTimes deletes all but the last of the timestamps that are older than t, even if their revisions can still be
+// read. The last timestamp stays, because it also dates the unstamped revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -91,8 +91,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Look for index rows that refer to no stored version. The pass over the versions has matched v.revsFound
-			// rows. If the index has no others, there is nothing to look for.
+			// Look for index rows that refer to no stored version. v.revsFound is the number of index rows that were
+			// found while checking the versions. If the index has no other rows, there is nothing to look for.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -143,8 +143,8 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// checkTableIDs checks that every row of the group belongs to a known table. The table ID is part of the row's key
-// prefix.
+// checkTableIDs checks that the key of every row of the group has a known table ID. This ID is the byte of the key
+// prefix that identifies the kind of row (see doc.go).
 func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -229,7 +229,8 @@ func (v *verifier) checkPredecessor(older version) {
 	at := func(what string) {
 		if v.isAheadOfCore {
 			// Gaps between a key's versions are legal up to the compacted revision. A migration creates such a gap and
-			// compacts in the same multi-group change. Core records the compaction, but might not have applied it yet.
+			// compacts in the same multi-group change. The compaction is core's part of that change, and core is behind
+			// this group. So the gap might be legal.
 			v.isUndecided = true
 			return
 		}
@@ -427,8 +428,9 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last is the version that was most recently passed to fn.
 	var last *Head
-	// maybeEmitTombstone passes fn a tombstone if a pending BulkDelete deleted the key between the last version and
-	// revision upTo, inclusive. The real tombstone is not written yet, so this one has no sub-revision.
+	// maybeEmitTombstone calls fn with a tombstone if a pending BulkDelete deleted the key between the version that fn
+	// got most recently and revision upTo, inclusive. The real tombstone is not written yet, so this one has no
+	// sub-revision.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

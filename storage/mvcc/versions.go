@@ -8,9 +8,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span. It visits the keys in order, and each key's versions
-// from newest to oldest. This includes compacted versions that [Store.Scrub] has not deleted yet. The Version passed to
-// fn is valid only during that call.
+// Versions calls fn for every stored version of the keys in span, including compacted versions that [Store.Scrub] has
+// not deleted yet. Versions visits the keys in order, and each key's versions from newest to oldest. The Version passed
+// to fn is valid only during that call.
 //
 // If filter is not nil, it selects versions before their values are read. An error from filter or fn ends the
 // iteration.

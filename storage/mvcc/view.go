@@ -34,11 +34,11 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for a flush, so that a long-lived view
-// keeps no memtables in memory.
+// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for Pebble to flush the memtables, so
+// that a long-lived view keeps none of them in memory.
 //
-// compactedRev must return the current compacted revision. NewView calls it after opening the view, so that it misses
-// no concurrent compaction.
+// compactedRev must return the current compacted revision. To miss no concurrent compaction, NewView calls compactedRev
+// after opening the view.
 //
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
@@ -58,7 +58,7 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 }
 
 // wholeIters returns one iterator per store, covering all of that store's rows. All the iterators see the same state of
-// the database. Before it opens them, wholeIters completes the pending bulk deletes up to revision rev.
+// the database. wholeIters first completes the pending bulk deletes up to revision rev.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
@@ -77,7 +77,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 			return its, nil
 		}
 		// The iterators must see every deletion as a tombstone. But a raft snapshot has just replaced a store's rows,
-		// and may have brought back unfinished bulk deletes. Start over.
+		// and may have brought back bulk deletes whose tombstones are not written yet. Start over.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -105,7 +105,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		}
 		// The view must not claim to have versions that Scrub has deleted.
 		//
-		// NB: read these revisions after opening the view. Otherwise a scrub in between would go unnoticed.
+		// NB: get the compacted and scrubbed revisions only after opening the view. Otherwise a scrub just before the
+		// opening would go unnoticed.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

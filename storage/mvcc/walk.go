@@ -20,7 +20,7 @@ type walk struct {
 	// end of the walk.
 	cur *storeWalk
 	rev Revision
-	// key is the client's key that was changed at revision rev. It is valid until the walk advances.
+	// key is the user key that was changed at revision rev. It is valid until the walk advances.
 	key []byte
 	err error
 
@@ -52,7 +52,7 @@ type storeWalk struct {
 // tombstones of a pending [BulkDelete]: the walk skips those outside span.
 //
 // A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
-// store is compacted beyond the start of the range.
+// store is compacted beyond the walk's first revision.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -196,8 +196,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the encoded version that the current change wrote. The result is empty for a deletion. It is valid
-// until the next method call on the walk.
+// record returns the version that the current change wrote, in encoded form. The result is empty for a deletion, and is
+// valid until the next method call on the walk.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil

@@ -149,7 +149,7 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads a stream's handshake message, and reports whether the member may connect. If not, admit sends the
+// admit reads a stream's handshake message, and reports whether the sender may connect. If not, admit replies with a
 // refusal. It returns an error if the stream breaks or the handshake message is malformed.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
@@ -389,12 +389,12 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
-		// The first of the remaining answers did not fit in the send queue. A later one may still fit.
+		// pushAll has already failed to queue the answer at i == 0. A later answer may still fit in the send queue.
 		if i > 0 && s.out.push(r, false) == nil {
 			continue
 		}
 		if r.kind == recordFailure {
-			s.cut() // Not even an error fits in the queue, so close the connection. The caller gets ErrUnknown.
+			s.cut() // Not even an error fits in the queue, so close the connection. The calling member gets ErrUnknown.
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.

@@ -41,7 +41,8 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	defer l.close()
-	// Ping first, so that a connection failure can be reported as ErrNotSent.
+	// Ping before sending the request, so that a failure to connect can be reported as ErrNotSent. Once the request may
+	// have been sent, a failure must be reported as ErrUnknown.
 	if err := d.waitConnected(ctx, l); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}

@@ -98,8 +98,8 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack dials the peer in the background. The peer has asked for this because it cannot dial this member. If too
-// many such connections are open, callBack does nothing.
+// callBack dials the peer in the background, at the request of a peer that cannot dial this member. If too many
+// connections that the peer has requested are still open, callBack does nothing.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:
@@ -127,8 +127,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials the peer at its request, and then acts as the server on the new connection. The peer's first
-// message names the gRPC method to serve.
+// serveCallback dials a peer that has asked for a callback, and then acts as the server on the new connection. The
+// peer's first message names the gRPC method to serve.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

@@ -20,7 +20,7 @@ type pendingCall struct {
 	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
 	// withdrawn is set if the caller gave up while the call was still queued. The call is then not sent. outbox.mu
-	// guards it.
+	// guards this field.
 	withdrawn bool
 }
 

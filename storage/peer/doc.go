@@ -1,6 +1,6 @@
 // Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
 // and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
-// notices. This package does not interpret the bytes. Its user, storage/member, sends them through a
+// notices. This package does not interpret the bytes. storage/member sends them through a
 // Transport and receives them through a Handler. For client connections, see gateway/transport.
 //
 // Each member dials every other member, so each pair of members has two connections. A member sends
@@ -14,8 +14,8 @@
 //	   Call ──────────▶                                       └▶ workers ─▶ Handler.Call
 //	   reply ◀──────────────────── reader ◀══ stream ══ writer ◀─ outbox ◀───┘
 //
-// A stream carries frames. A frame holds all records that were queued when the writer ran, up to
-// about a MiB. The streams run over gRPC, with TLS if the URL begins with https.
+// A stream carries frames. Each message, call or reply is a record in a frame. A frame holds all records that were
+// queued when the writer ran, up to about a MiB. The streams run over gRPC, with TLS if the URL begins with https.
 //
 // # Files
 //
@@ -80,7 +80,7 @@
 //
 //	1 header    2 chunk    3 end    4 part    answer
 //
-// A long chunk is split into pieces. The last piece is sent as kind 2 (chunk), and the others as kind 4 (part).
+// A long chunk is split into several messages. The last message has kind 2 (chunk), and the others have kind 4 (part).
 //
 // Method CallBack is a stream that is opened in response to record 7. After the greeting, the accepting side
 // sends the full method name of Talk or Snapshot. The stream then continues as that method, with a new

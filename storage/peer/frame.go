@@ -29,7 +29,8 @@ const (
 	copyBelow = 8 << 10
 )
 
-// The kinds of records. They are part of the protocol, and should not be changed.
+// These constants are the kinds of a [record], one item of a frame. They are part of the protocol, and should not be
+// changed.
 const (
 	recordRaft     = 1
 	recordNotice   = 2
@@ -125,7 +126,8 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	return frame
 }
 
-// decoder reads the records of a received frame. It stops at the first error.
+// decoder splits a received frame into its [record] values, such as raft messages and calls. It stops at the first
+// error.
 type decoder struct {
 	// rest holds the buffers after the current one.
 	rest mem.BufferSlice

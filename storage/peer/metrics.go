@@ -107,7 +107,7 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 // queueCollector collects the lengths of the queues at scrape time.
 type queueCollector struct {
 	t *Transport
-	// mu serializes Collect. callTable.mu may be locked while it is held.
+	// mu serializes Collect. While mu is held, callTable.mu may be locked too.
 	mu                    sync.Mutex
 	bytes, records, calls *prometheus.GaugeVec
 }

@@ -20,7 +20,8 @@ type outbox struct {
 	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
 
-	// The total size and the number of the queued records. Both are written under mu.
+	// The total size and the number of the raft messages, calls and replies in the queue. Both fields are written under
+	// mu.
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn. No other lock is taken
@@ -34,12 +35,13 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the latest notice that could not replace nextNotice, because nextNotice was pinned.
+	// newerNotice holds the latest notice that could not replace nextNotice, because noticePinned was set.
 	newerNotice notice
 	// noticePinned protects nextNotice from being replaced.
 	//
-	// A new notice normally replaces the unsent one, and starts again at the back of the queue. On a busy connection,
-	// no notice might ever reach the front. So a notice is pinned once a gRPC message has left without it.
+	// A new [notice] normally replaces the unsent one, and starts again at the back of the queue. On a busy connection,
+	// this could keep every notice from reaching the front. So a waiting notice is pinned as soon as a gRPC message is
+	// sent that does not carry it.
 	noticePinned bool
 	// urgent is set if something must be sent without delay.
 	// armed is set while outbox.timer is running for records that can be delayed (see outbox.push).
@@ -132,7 +134,7 @@ func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
-		// Most of the array holds records that are already taken. Reuse that space instead of growing the array.
+		// Most of the array holds records that were already dequeued. Reuse that space instead of growing the array.
 		n := copy(o.queue, o.queue[o.head:])
 		clear(o.queue[n:])
 		o.queue, o.head = o.queue[:n], 0
@@ -265,7 +267,8 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true
 	default:
-		// Keep the waiting notice's place. Otherwise each new notice would replace it and go to the back of the queue.
+		// Pin the waiting notice, if any. Otherwise each new notice would replace the waiting one and go to the back of
+		// the queue.
 		o.noticePinned = o.nextNotice.there
 		return nil, false
 	}

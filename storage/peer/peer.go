@@ -36,10 +36,10 @@ type peer struct {
 	// session is the current connection, or nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
 
-	// mu guards the fields below. The send queue's lock (outbox.mu) may be taken while it is held.
+	// mu guards the fields below. The send queue's lock (outbox.mu) may be taken while mu is held.
 	mu   sync.Mutex
 	urls []string
-	// notice holds the newest [Transport.Notify] payload that could not be sent. It is sent on the next connection.
+	// notice holds the newest [Transport.Notify] payload that could not be sent yet. The next connection sends it.
 	notice notice
 
 	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine that
@@ -47,8 +47,8 @@ type peer struct {
 	failures map[string]string
 }
 
-// outbound is a connection on which this member sends its calls to a peer. Usually this member has dialed it, but the
-// peer may also have dialed it at this member's request (see callback.go).
+// outbound is a connection on which this member sends its calls to a peer. Usually this member has dialed the
+// connection, but the peer may also have dialed it at this member's request (see callback.go).
 type outbound struct {
 	session
 	link  carrier
@@ -132,7 +132,8 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// broken is set when a connection to the peer breaks. It is cleared when Handler.Lost reports the peer as down.
+		// broken is set when a connection to the peer breaks, and allows one call of Handler.Lost, which reports the
+		// peer as down. The flag is cleared at that call, so that the report is not repeated.
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down.
 		//

@@ -23,8 +23,8 @@ import (
 // Handler receives the input from other members. Its methods are called concurrently, unless noted.
 // They must not call Close.
 type Handler interface {
-	// Raft receives a raft message for a group, and takes ownership of the payload. It is not called concurrently for
-	// one member. It must not block.
+	// Raft is called with a raft message for a group, and takes ownership of the payload. Calls for one sending member
+	// are never concurrent. The method must not block.
 	Raft(from uint64, group uint16, payload []byte)
 	// Notice receives the newest payload that a member has sent with [Transport.Notify], and takes ownership of it.
 	// Notices arrive in order with that member's raft messages. Notice must not block.
@@ -43,14 +43,14 @@ type Handler interface {
 	// receives the error as a *RemoteError or ErrBusy. Admit must not block.
 	Admit(from uint64) error
 
-	// Connected, Lost and Refused must not block. All calls for one member come from a single goroutine.
+	// Connected, Lost and Refused must not block. For any one member, a single goroutine calls all three methods.
 
 	// Connected is called when a connection to a member is established.
 	Connected(member uint64)
 	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
 	// URLs. It is called at most once for each broken connection.
 	Lost(member uint64)
-	// Refused is called each time another member refuses this member's connection. If the refusal comes from that
+	// Refused is called each time another member refuses this member's connection. If the refusal comes from the other
 	// member's Handler.Admit, err is a *RemoteError or ErrBusy. Otherwise err is ErrClusterMismatch.
 	Refused(by uint64, err error)
 }
@@ -60,12 +60,12 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState briefly describes the data that the cluster started with, such as a restored backup. It is sent when
-	// connecting to another member, which checks it with AdmitFirstState.
+	// FirstState briefly describes the data that the cluster started with, such as a restored backup. This description
+	// is sent when connecting to another member, which checks it with AdmitFirstState.
 	FirstState string
 	// AdmitFirstState, if set, checks that a connecting member started from the same data as this one, such as the same
-	// backup. It receives that member's FirstState, unless that is empty. If it returns an error, the connection is
-	// refused with ErrClusterMismatch.
+	// backup. The function receives that member's FirstState, and is not called if the FirstState is empty. If the
+	// function returns an error, the connection is refused with ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
 	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
@@ -186,14 +186,14 @@ type Transport struct {
 	// ctx ends when the Transport is closed.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// background tracks the goroutines that dial other members and run those connections.
+	// background tracks the goroutines that dial other members and run the resulting connections.
 	background sync.WaitGroup
 	closed     sync.Once
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards Transport.accepted and changes to Transport.peers. It also keeps background goroutines from starting
-	// after Close. No other lock is taken while mu is held.
+	// mu guards Transport.accepted, and is held while Transport.peers is changed. It also keeps background goroutines
+	// from starting after Close. No other lock is taken while mu is held.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -284,8 +284,8 @@ const maxPeers = 256
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A member without any peers is still joining the cluster, and will soon learn all URLs. It does not need to add
-	// the unknown peer.
+	// If this member has no peers at all, it is still joining the cluster, and will soon learn the URLs of all members.
+	// It then does not need to add this peer.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)
@@ -355,8 +355,9 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify sends payload to a member as a notice: a one-way message that a newer notice can replace until it is sent. The
-// notice is queued after all earlier messages. If there is no connection, the newest notice is kept until there is one.
+// Notify sends payload to a member as a notice: a one-way message that, while still unsent, can be replaced by a newer
+// notice. The notice is queued after all earlier messages. If there is no connection, the newest notice is kept until a
+// connection exists.
 //
 // The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
@@ -391,8 +392,8 @@ func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bo
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon makes pending calls to a member fail with ErrNotSent or ErrUnknown. It affects only the methods for which
-// matches returns true. The connection stays open.
+// Abandon ends the pending calls to a member: they fail with ErrNotSent or ErrUnknown. It affects only the methods for
+// which matches returns true. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

@@ -29,7 +29,7 @@ type Change struct {
 	Restart *Position
 	// Truncate, if not nil, drops the entries up to this position.
 	Truncate *Position
-	// Entries are appended. They replace all existing entries at or after Entries[0].Index.
+	// Entries holds the entries to append. They replace all existing entries at or after Entries[0].Index.
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte

@@ -93,8 +93,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// Each file begins by naming the oldest file that was needed when it was created. Use the newest file's answer. A
-	// crash may have torn that first record, so fall back to earlier files.
+	// The first record of each file names the oldest file that was still needed when the record was written. Use the
+	// newest file's record. A crash may have torn that record, so fall back to earlier files.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -107,9 +107,9 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the file that s names, but stop at a gap in the numbers. More files may have become obsolete
-			// since s was created. Files are removed oldest first, so any before a gap are leftovers of a removal that
-			// a crash interrupted or undid.
+			// Walk back to the file with the number that s has recorded, but stop at a gap in the file numbers. More
+			// files may have become obsolete since s was created. Files are removed oldest first, so the files before a
+			// gap are leftovers of a removal that a crash interrupted or undid.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

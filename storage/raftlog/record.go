@@ -120,7 +120,7 @@ func (w *recordWriter) end() error {
 	return w.err
 }
 
-// item is one decoded part of a record in a log file, such as a raft entry or a truncation.
+// item is one decoded part, such as a raft entry or a truncation, of a log file's record.
 type item struct {
 	kind     byte
 	group    mvcc.GroupID
@@ -260,7 +260,7 @@ func (r *recordReader) uint64() (uint64, error) {
 	return binary.BigEndian.Uint64(b), nil
 }
 
-// take reads n bytes and adds them to the checksum. They are valid until the next call.
+// take reads n bytes and adds them to the checksum. The returned slice is valid until the next call.
 func (r *recordReader) take(n int) ([]byte, error) {
 	b, err := r.bytes(n)
 	r.sum = crc32.Update(r.sum, castagnoli, b)
@@ -284,7 +284,7 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 }
 
 // decodeEntry decodes a raft entry from row, the bytes of an item of type itemEntry. It returns false if the bytes are
-// damaged, or if the entry has a different group or index.
+// damaged, or if the entry does not have the given group and index.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
 	data := row[entryBytes:]
 	be := binary.BigEndian

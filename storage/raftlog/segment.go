@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// minCopyAge keeps an idle group from pinning old segments, which all groups share. Once a group's first entry is
-	// this many segments behind the newest, its entries are copied forward if they fit (see maxCopyFraction).
+	// minCopyAge keeps an idle group from pinning old segments, which all groups share. If a group's first entry is at
+	// least this many segments behind a new segment, the group's entries are copied to the new segment, provided that
+	// they fit (see maxCopyFraction).
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -24,7 +25,7 @@ const (
 	// fillBytes is how much space is preallocated with zeros at a time. The many records that then overwrite the zeros
 	// do not grow the file, which halves the time of their syncs.
 	fillBytes = 1 << 20
-	// diskWriteCategory labels these writes in the file system's statistics.
+	// diskWriteCategory labels the writes to the raft log's files in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
 )
 
@@ -101,16 +102,17 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the segment with zeros if the next record, of the given size, would grow the file. One fill makes room
-// for many records, and they sync faster because the file's size does not change.
+// fill extends the segment's file with zeros if the next record, of the given size, would grow the file. One fill makes
+// room for many records. Syncing these records is then faster, because the file's size does not change.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
-	// For a long record, writing the zeros would cost more time than it saves.
+	// For a long record, filling the segment with zeros would cost more time than the faster syncs save.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros one page at a time. After one large write, the kernel would cache them as one large folio. Each
-	// small record would later dirty the whole folio, and its sync would write far more data than needed.
+	// Write the zeros one page at a time. If they were written all at once, the kernel would cache them as one large
+	// folio. Each small record would later dirty the whole folio, and syncing the record would write far more data than
+	// needed.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {

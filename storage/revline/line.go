@@ -15,8 +15,9 @@ type Sink interface {
 	// Publish receives the next events in revision order, possibly none. The sink is then up to date as of closedRev
 	// (see [Line.Closed]). A revision is never split between calls.
 	Publish(events []*mvccpb.Event, closedRev int64)
-	// PublishBulk is like Publish, for one revision that deletes many keys at once. spans describes the deleted keys,
-	// and events holds only the revision's other changes. The delete events can be read from the stores.
+	// PublishBulk is like Publish, for one revision that deletes many keys at once. The deleted keys are described by
+	// the spans argument. The events argument holds only the revision's other changes. The delete events can be read
+	// from the groups' stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored tells the sink to skip ahead: all groups have applied every change up to the given revision. The sink
 	// does not receive the events of the skipped revisions.
@@ -34,14 +35,15 @@ type Config struct {
 	Closed int64
 	// Sink receives the merged events of all groups. It may be nil.
 	Sink Sink
-	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for that
-	// revision are woken.
+	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for the
+	// newly closed revision are woken.
 	Advanced func()
 	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members. A Promise names the
 	// log indexes at which a revision is closed.
 	Tell func()
 	// MaxHeldBytes limits the total size of the events that wait for a slower group before they can be published. The
-	// default is 64 MiB. The largest revision does not count, so that one huge write cannot exceed the limit.
+	// default is 64 MiB. The revision with the most bytes does not count, so that one huge write cannot exceed the
+	// limit.
 	//
 	// Above the limit, the Line drops the waiting events. It later tells the sink to skip them (Sink.Restored).
 	MaxHeldBytes int
@@ -57,7 +59,7 @@ type Line struct {
 	// These revisions can be read without a lock:
 	//   - present is the current revision, the newest that clients may be told. Write it under mu.
 	//   - closed is the revision up to which all groups have applied every change. Write it under mu.
-	//   - published is how far the sink has been updated. Write it under publishMu, or under mu if there is no sink.
+	//   - published is how far Config.Sink has been updated. Write it under publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -71,12 +73,13 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest applied revision from this member's last epoch or earlier. It can still rise after
-	// the epoch ends. Later sequencers hand out only greater revisions. It is 0 while this member is the sequencer.
+	// ownRevision is 0 while this member is the sequencer. Afterwards it is the greatest applied revision from this
+	// member's last epoch or earlier, and can still rise when a write of that epoch is applied late. Later sequencers
+	// hand out only greater revisions.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported. A deposed sequencer can get such a
-	// report before it notices that it was replaced. It keeps the revision here until its epoch ends (see
-	// [Line.ObserveRevision]).
+	// seenRevision is the greatest revision that another sequencer has reported. This member can get such a report
+	// before it notices that it was replaced as the sequencer. The revision is kept here until this member's epoch ends
+	// (see [Line.ObserveRevision]).
 	seenRevision int64
 	// multiOutstanding holds the revisions of multi-group requests. A revision stays here until all groups have applied
 	// it.
@@ -131,7 +134,7 @@ func (l *Line) Present() int64 { return l.present.Load() }
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
 func (l *Line) Closed() int64 { return l.closed.Load() }
 
-// Published returns the revision up to which the sink has received all events. It is at most Closed.
+// Published returns the revision up to which Config.Sink has received all events. It is at most Closed.
 func (l *Line) Published() int64 { return l.published.Load() }
 
 // Epoch returns the epoch in which this member is the sequencer, or 0 if it is not.
@@ -178,7 +181,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 		}
 		if l.seenRevision > l.revisionLocked() {
 			// This member has applied everything from earlier epochs, so l.seenRevision comes from a newer sequencer.
-			// Refuse the epoch. Otherwise this member would close that revision without having applied it.
+			// Do not begin the given epoch. Otherwise this member would close l.seenRevision without having applied it.
 			return
 		}
 		ok = true
@@ -217,7 +220,7 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	defer l.mu.Unlock()
 	l.lastRevision++
 	// Make reads of the group wait for this revision, unless a newer sequencer has already taken over the group. In
-	// that case the change will never be applied, and its revision may be reused.
+	// that case the request's change will never be applied, and its revision may be reused.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
@@ -225,7 +228,7 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 }
 
 // SetMultiGroupScope sets the groups whose reads must wait for unfinished multi-group requests. The new set takes
-// effect at once, also for requests that already have a revision. SettleMultiGroup ends the wait.
+// effect at once, also for multi-group requests that already have a revision. SettleMultiGroup ends the wait.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -317,7 +320,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 }
 
 // appliedAfterEpochLocked records a write that was applied only after this member stopped being the sequencer. The
-// client will still get the write's revision. So the current revision must rise too, or it would seem to go back.
+// client will still get the write's revision. So this member's current revision must be at least as high, or the client
+// could see a lower revision in its next response.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -333,7 +337,8 @@ func (l *Line) update(fn func()) {
 // settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
 // waiters.
 //
-// If a group has just applied changes, pass them and its position in l.groups. Otherwise pass an empty Outcome.
+// If a group has just applied changes, pass the group's position in l.groups and the Outcome with these changes.
+// Otherwise pass an empty Outcome.
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -406,8 +411,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists, but this member's epoch has not ended yet. Defer the report until it has. A
-		// sequencer treats its current revision as applied, so raising it now would close unapplied revisions.
+		// A newer sequencer exists, but this member's epoch has not ended yet. Keep the revision in l.seenRevision
+		// until the epoch ends. A sequencer treats its current revision as applied, so raising it now would close
+		// unapplied revisions.
 		return
 	}
 	l.raisePresent(revision)

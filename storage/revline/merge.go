@@ -21,8 +21,8 @@ type merge struct {
 	maxBytes int
 	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
 	last heldRevision
-	// largest is the queued revision whose events take the most bytes. When those events leave, the remaining revisions
-	// are not measured again. So a larger one may be queued.
+	// largest estimates which queued revision has the most bytes of events. When that revision leaves the queues, the
+	// remaining revisions are not measured again, so the estimate can be too low.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
@@ -110,7 +110,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold updates the byte counts for a newly queued event: m.queuedBytes, m.last and m.largest.
+// hold accounts for the size of a newly queued event in m.queuedBytes, m.last and m.largest.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.queuedBytes += n
@@ -135,7 +135,7 @@ func (m *merge) resetLargestUpTo(removedRev int64) {
 //
 // NB: even events that are ready to be published are dropped, so the caller should take those first.
 func (m *merge) enforceLimit() (dropped bool) {
-	// Do not count the largest revision, so that a revision of any size can be published.
+	// Do not count the revision with the most bytes, so that a revision of any size can be published.
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
 	}
@@ -165,8 +165,8 @@ type publication struct {
 	missingRev int64
 }
 
-// takeBulk removes the bulk deletes up to the closed revision, and returns them as updates for the [Sink]. Earlier
-// events must be published first, so it takes those too.
+// takeBulk dequeues the bulk deletes at or below the closed revision, and returns them as updates for the [Sink]. The
+// events that precede a bulk delete must be published first, so takeBulk dequeues these events too.
 //
 // For example, a bulk delete at revision 7 yields one update for the events up to 6, and one for revision 7. Events
 // after 7 stay queued.
@@ -189,8 +189,9 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 
 // take removes and returns the events at or below closedRev.
 //
-// Events can be lost to a snapshot or to the size limit. take then also returns the revision to which the sink must
-// skip before it receives the events. Otherwise that result is 0.
+// Events are missing if a group was restored from a snapshot, or if they were dropped for exceeding the size limit. In
+// that case missingRev is the revision to which the sink must skip before it receives the returned events. If no events
+// are missing, missingRev is 0.
 func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
 		missingRev = min(m.missingRev, closedRev)

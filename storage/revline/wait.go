@@ -131,9 +131,9 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether a former sequencer can read the given groups at revision without waiting. That
-// is the case if revision dates from this member's last epoch or earlier, and the groups have applied every change up
-// to it. It returns false while this member is the sequencer.
+// HasAppliedOwnChanges reports whether this member, as a former sequencer, can read the given groups at revision
+// without waiting. That is the case if revision dates from this member's last epoch or earlier, and the groups have
+// applied every change up to that revision. The result is false while this member is the sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -143,7 +143,8 @@ func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 }
 
 // CompleteRevision returns a revision up to which this member has applied every change in the given groups. It ignores
-// the other groups, so the result can be above [Line.Closed]. It is never below Closed, or above the current revision.
+// the other groups, so the result can be above [Line.Closed]. The result is never below Closed, and never above the
+// current revision.
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

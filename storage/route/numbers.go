@@ -9,9 +9,9 @@ import (
 
 // Number is a numeric setting for one resource, as in --watch-cache-sizes=pods#5000.
 type Number struct {
-	// Resource is the name as written: resource, or group/resource.
+	// Resource is the resource's name as the user wrote it: <resource>, or <API group>/<resource>.
 	Resource string
-	// Path is the path of the resource's keys below the prefix, with a trailing slash.
+	// Path is the path of the resource's keys below kube-apiserver's --etcd-prefix, with a trailing slash.
 	Path string
 	N    int
 }

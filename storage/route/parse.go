@@ -21,7 +21,7 @@ const (
 	maxDomainBytes = 253
 )
 
-// Parse builds a table from the values of --resource-groups and --etcd-prefix.
+// Parse builds a routing table from the values of --resource-groups and --etcd-prefix.
 //
 // resourceGroups is a list of "resource#group" pairs, separated by semicolons. The package documentation explains the
 // resource names. Keys belong to the core group by default, so assigning a resource to core adds no route to the table.
@@ -129,7 +129,7 @@ func checkLabel(s string) error {
 	return nil
 }
 
-// checkDomain returns an error unless s is a dot-separated sequence of labels.
+// checkDomain returns an error unless s is a dot-separated sequence of lower-case DNS labels.
 func checkDomain(s string) error {
 	if len(s) > maxDomainBytes {
 		return fmt.Errorf("the name is longer than %d characters", maxDomainBytes)

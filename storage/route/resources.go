@@ -48,6 +48,5 @@ func (t *Table) Resources() *Resources {
 // Names returns the resources' names, indexed by the number that [Resources.Of] returns.
 func (r *Resources) Names() []string { return slices.Clone(r.names) }
 
-// Of returns the number of the resource that a key belongs to. It does not
-// allocate.
+// Of returns the index in [Resources.Names] of the resource that a key belongs to. It does not allocate.
 func (r *Resources) Of(key []byte) int { return r.numbers[r.table.find(key)] }

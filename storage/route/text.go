@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxTextBytes bounds a table's text, which must fit into the data directory's VERSION file.
+// maxTextBytes bounds the text of a routing [Table], which must fit into the data directory's VERSION file.
 const maxTextBytes = 32 << 10
 
 // A routing [Table] is encoded as one line of space-separated fields:

@@ -32,8 +32,8 @@ type Findings struct {
 	// The value is the index at which core's log should have the first such change. The cluster committed the change at
 	// that index, so the entries in core's local log from there on were never committed.
 	MissingDecision uint64
-	// Unverified is set if a decision may be missing although MissingDecision does not report it. A group has applied a
-	// multi-group change, but has compacted the revisions needed to compare it with core's log.
+	// Unverified is set if a decision may be missing although MissingDecision is 0. That happens if a group has applied
+	// a multi-group change, but has compacted the revisions needed to compare the change with core's log.
 	Unverified bool
 }
 
@@ -81,9 +81,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Some group has its part of a change that core committed at index s.lastCompleted. If core's local entry at that
-	// index is abandoned, the log lacks the real change. The earlier checks can miss this: they compare only effects,
-	// and the abandoned entry may happen to have the same ones.
+	// Some group has its part of a change that core committed at index s.lastCompleted. If this member's entry at that
+	// index of core's log is abandoned, then it is a different entry, and the log lacks the committed change. The
+	// earlier checks can miss this: they compare only effects, and the two entries may happen to have the same effects.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -99,20 +99,20 @@ type survey struct {
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions that the change decisionID writes in each group other than core. A change is a batch
-	// of requests, so it can have several revisions.
+	// decision holds the revisions, in each group other than core, of the change that decisionID identifies. A change
+	// is a batch of requests, so it can have several revisions.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps revisions to the IDs of the committed multi-group changes that own them. Any other entry with such
-	// a revision was never committed. The map is filled from core's last applied change, and from the completions in
-	// the other groups' unapplied logs.
+	// decidedBy maps revisions to the IDs of the committed multi-group changes that own them. If a log entry has such a
+	// revision but does not belong to the owning change, the entry was never committed. The map is filled from core's
+	// last applied change, and from the completions in the other groups' unapplied logs.
 	decidedBy map[int64]uint64
-	// lastCompleted is the newest multi-group change of which a group other than core has logged or applied a part. It
-	// is given as the change's ID, which is its index in core's log.
+	// lastCompleted is the ID of the newest multi-group change that has a part logged or applied in a group other than
+	// core. A change's ID is its index in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the possibly uncommitted decisions in core's log, split into their effects on each other group. They
-	// are compared with the effects that those groups really received.
+	// parts holds the possibly uncommitted decisions in core's log, split into one part for each affected group other
+	// than core. The parts are compared with the effects that those groups really received.
 	parts map[partID]loggedPart
 }
 
@@ -129,8 +129,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that might not be committed, it
-// saves the effects on the other groups, to be compared with those groups' logs and states.
+// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that might not be committed,
+// noteCoreEntry saves the decision's effects for each other group, to be compared with that group's log and state.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -152,12 +152,13 @@ func (s *survey) noteMismatch(id uint64) {
 }
 
 // checkAppliedCompletion checks that core's log contains the last multi-group change that the store has applied. If
-// not, this member has only a part of that change, and s.MissingDecision is set.
+// core's log lacks that change, this member has only a part of the change, and s.MissingDecision is set.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// A decision at the right index of core's log is not enough, because a newer sequencer may have committed a
-	// different one at that index. So check that the group has applied the logged decision's effects.
+	// Finding a decision at index applied.Completed of core's log does not prove that the group has applied that
+	// decision. A newer sequencer may have committed a different decision at that index. So check that the group has
+	// applied the logged decision's effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -248,10 +249,10 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// Had cand been committed, every newer epoch would have applied it in all its groups, and then continued above its
-	// revisions. So cand is abandoned if a newer epoch's first write does either of these:
-	//   - It starts at or below cand's highest revision.
-	//   - It is in another group that cand changes, and that group's part of cand does not precede it.
+	// Had cand been committed, every newer epoch would have applied cand in all groups that cand changes, and then
+	// continued above cand's revisions. So cand is abandoned if a newer epoch's first write meets either condition:
+	//   - The write starts at or below cand's highest revision.
+	//   - The write is in another group that cand changes, and does not come after that group's part of cand.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index

@@ -59,7 +59,7 @@ type round struct {
 	coreEffects []byte
 	// encodedEffects is the encoded form of round.otherEffects. It is logged in core's [group.KindDecision] entry.
 	encodedEffects []byte
-	// otherEffects holds the effects of the batch's requests on all groups except core.
+	// otherEffects holds the effects that the batch's requests have on groups other than core.
 	otherEffects []evaluate.GroupEffects
 	// evalCtx is the context for evaluating the requests. It is cancelled when the [round] ends.
 	evalCtx context.Context
@@ -140,9 +140,9 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's groups only now, because they can grow while it is queued. For example, a lease
-		// revocation needs every group that uses the lease. A group other than core starts to use a lease only through
-		// a multi-group request, and none is running now.
+		// NB: determine the request's set of groups only now, because the set can grow while the request is queued. For
+		// example, a lease revocation needs every group that uses the lease. A group other than core starts to use a
+		// lease only through a multi-group request, and no such request is running now.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -238,7 +238,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.evaluating = false
 	if s.round != rd {
 		// The batch's epoch has ended. Epochs share one evaluator, so a new epoch may be waiting for this evaluation to
-		// finish. Begin it if it is otherwise ready.
+		// finish. Begin the new epoch if it is otherwise ready.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -312,9 +312,9 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked commits a batch of requests that changes several groups. It takes two steps:
-//  1. It writes all the changes to the core group's log, in one entry called the decision.
-//  2. It writes each other group's changes to that group's log, in an entry called a completion.
+// decideLocked commits a batch of requests that changes several groups, in two steps:
+//  1. All the changes go to the core group's log, in one entry called the decision.
+//  2. Each other group's changes go to that group's log, in an entry called a completion.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()

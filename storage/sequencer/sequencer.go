@@ -48,8 +48,8 @@ type Sequencer struct {
 	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
 	// inboxes.
 	mu sync.Mutex
-	// epoch identifies this member's current term as the sequencer, or is 0 if there is none. It is set as soon as the
-	// fences (the log entries that start the epoch in each group) are proposed.
+	// epoch identifies this member's current period as the sequencer, or is 0 if there is none. It is set as soon as
+	// the fences (the log entries that start the epoch in each group) are proposed.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
@@ -59,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once this sequencer has proposed the parts of a multi-group change that its
-	// predecessor left unfinished, if any. Until then, pendingCompletions is not meaningful.
+	// completionsProposed is set once this sequencer has proposed the remaining parts of any multi-group change that
+	// the previous sequencer left unfinished. Until then, pendingCompletions is not meaningful.
 	completionsProposed bool
 	queue               []*call
 	round               *round

@@ -30,8 +30,9 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// The announced size must not be below the real one, and may exceed it by at most MaxExcess bytes per key. A
-	// keys-only range has no upper limit, because its announced size may count the values too.
+	// The range has announced its size before streaming its keys. That size must not be below the real one, and may
+	// exceed it by at most MaxExcess bytes per key. For a keys-only range any excess is allowed, because the announced
+	// size may count the values too.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

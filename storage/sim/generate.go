@@ -293,7 +293,7 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops may put and the spans that ops may delete. ok is false if etcd would refuse ops.
+// writes returns the keys that ops could put and the spans that ops could delete. ok is false if etcd would refuse ops.
 //
 // etcd refuses a txn that could put a key twice, or both put and delete it. Its check misses one case, a put and a
 // later delete in separate nested txns: [Txn{Put k}, Txn{Delete k}] is allowed, but the reverse order is not.

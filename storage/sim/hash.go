@@ -22,8 +22,9 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on how far the store was compacted. When etcd compacts at revision 20, it saves the hash for 20 as
-	// it was before, with the store compacted only up to, say, 10. Try each past compaction in the role of 10.
+	// A hash depends on how far the store was compacted. When etcd compacts at revision 20, it saves the hash that
+	// revision 20 had before this compaction, with the store compacted only up to, say, 10. Try each past compaction in
+	// the role of 10.
 	if revision == m.compacted {
 		before = m.compactions
 	}

@@ -115,8 +115,8 @@ func NewHistoryFrom(src rand.Source, target Target) *History {
 	return h
 }
 
-// Run runs n requests and the actions between them. It returns an error that describes the first difference from the
-// model, and the steps that led to it.
+// Run runs n requests, with extra actions such as restarts between them (see [Chances]). At the first difference from
+// the model, it returns an error that describes the difference and the last steps before it.
 func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {

@@ -35,7 +35,7 @@ type change struct {
 	// etcd's events.
 	kv      *mvccpb.KeyValue
 	deleted bool
-	// sub is the index among the changes of one revision.
+	// sub is this change's position among the changes of its revision.
 	sub int64
 }
 
@@ -504,8 +504,8 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 // Changes returns the events of a span in the revisions [from, to], in order. It fills in each event's PrevKv with
 // [Model.Previous].
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// A read may start at the compacted revision itself. If a key changed in that revision, the compaction keeps the
-	// key's last change there, even a deletion.
+	// The requested revisions may start at the compacted revision itself. If a key changed in that revision, the
+	// compaction keeps the key's last change in that revision, even a deletion.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

@@ -87,8 +87,8 @@ type Replay struct {
 	// accounts for. Witness may be nil if there are no such revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time of a crash, or 0. If it is set, the replay tolerates gaps in the revisions: one group
-	// may have lost an unacknowledged change, while another group kept a later one. It also excuses the answers of
-	// calls that were still running, because they may have seen the lost change.
+	// may have lost an unacknowledged change, while another group kept a later one. The replay also excuses the answers
+	// of calls that were still running at the crash, because they may have seen the lost change.
 	Crash int64
 	// Compacted is the store's compacted revision, or 0. It tells the replay whether an unanswered Compact call took
 	// effect. If so, other calls are allowed to have seen that compaction.

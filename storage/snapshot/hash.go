@@ -24,8 +24,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
-		// A row with an empty key only records the store's revision (see doc.go). Unlike etcd, never hash it, because a
-		// member has no such row.
+		// A row with an empty key only records the store's revision (see doc.go). Unlike etcd, never hash this row,
+		// because a member has no such row.
 		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
 			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
 		}

@@ -51,8 +51,8 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 }
 
 // unlinkEarly unlinks the temporary file f, so that a killed process leaves no copy of the store behind. It returns a
-// path in /proc through which the file can still be opened. Without /proc, it leaves the file in place and returns its
-// name. cleanup closes the file, and removes it if it still exists.
+// path in /proc through which the file can still be opened. Without /proc, unlinkEarly leaves the file in place and
+// returns the file's name. cleanup closes the file, and removes it if it still exists.
 func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	path = fmt.Sprint("/proc/self/fd/", f.Fd())
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {

@@ -55,8 +55,8 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the first point of a period. For a gap, it is the last restorable point before the gap.
 	From backup.Point `json:"from"`
-	// To is the last point of a period. For a gap, it is the first restorable point after the gap. If a [backup.Line]
-	// ends in a gap, that gap's To cannot be restored.
+	// To is the last point of a period. For a gap between two periods, it is the first restorable point after the gap.
+	// For a gap at the end of a [backup.Line], it is the point at which the line ends, and cannot be restored.
 	To backup.Point `json:"to"`
 }
 

@@ -15,7 +15,7 @@ import (
 // program is the executable of this process.
 type program struct {
 	path string
-	// readOnlyOffsets holds the file offsets of the segments with code and constants.
+	// readOnlyOffsets holds the file offsets of the ELF segments with code and constants.
 	readOnlyOffsets map[uint64]bool
 }
 

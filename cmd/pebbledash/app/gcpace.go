@@ -39,8 +39,8 @@ const (
 // concurrent use.
 //
 // By default, Go lets the heap grow to twice its live size. This has two drawbacks:
-//   - A small heap is collected many times a second. That takes a third of the CPU time of a get request, and
-//     keeps shrinking the stacks of goroutines that wait in a call.
+//   - A small heap is collected many times a second. These collections keep shrinking the stacks of waiting request
+//     handlers, and account for a third of the CPU time spent on get requests.
 //   - A large, stable heap takes twice the memory that it needs.
 type pacer struct {
 	headroom, live uint64
@@ -68,8 +68,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Convert the headroom to a GOGC percentage. The percentage stays in force until the next sample, while the heap
-	// may grow. A tiny heap would get a huge percentage, so count it as minLiveBytes.
+	// Convert the headroom to a GOGC percentage. The percentage stays in force until the next sample, even if the heap
+	// grows meanwhile. A tiny heap would get a huge percentage, so count the heap as at least minLiveBytes.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -102,7 +102,7 @@ type differ struct {
 // show writes the diff of one object, given its oldest and newest versions in the time range.
 func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstructured.Unstructured) bool) error {
 	if oldest.Revision > d.reader.head.From {
-		// The object did not exist at the start of the range.
+		// The object did not exist at the start of the time range.
 		oldest = nil
 	}
 	before, noteBefore := decodeVersion(oldest)

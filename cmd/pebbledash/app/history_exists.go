@@ -91,7 +91,7 @@ func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	return nil
 }
 
-// checkExists is like mayExist, but reports a miss as an error: notFoundErr, followed by the hint.
+// checkExists is like mayExist, but returns an error if nothing is found: notFoundErr, followed by mayExist's hint.
 func (hr *historyReader) checkExists(t target, notFoundErr error) error {
 	ok, hint, err := hr.mayExist(t)
 	if ok || err != nil {

@@ -60,7 +60,7 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kubeconfig: %w", err)
 	}
-	config.QPS = -1 // No client-side rate limit: few requests are in flight, and kube-apiserver queues them fairly.
+	config.QPS = -1 // No client-side rate limit: few requests run at once, and kube-apiserver queues them fairly.
 	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
 	return config, nil
 }
@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes a request fail on a member of an older release. Members decode the stored objects for this
-	// API, and an old member silently drops the fields that it does not know.
+	// rejectOldMembers makes a request fail on a member of an older release. Members decode the stored objects for the
+	// operators' API, and an old member silently drops the fields that it does not know.
 	rejectOldMembers bool
 }
 
@@ -104,8 +104,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// An old member would return objects with fields missing. It also rejects FieldChanged, so send that selector
-		// even if it is false, to get an error instead.
+		// An old member would return objects with fields missing. To get an error from such a member instead, send the
+		// selector FieldChanged even if it is false: old members reject that selector.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -70,8 +70,8 @@ type target struct {
 	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
 	// CustomResourceDefinitions.
 	isCustom bool
-	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set, as a guess, if the user is not
-	// allowed to read CRDs and gave the resource's name in the form plural.group.
+	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set, as a guess, if the resource's name
+	// has the form plural.group and the user is not allowed to read CRDs.
 	hasCRD bool
 	// explicit is set if the user named a resource or a key, rather than whole namespaces.
 	explicit bool
@@ -313,8 +313,9 @@ type historyReader struct {
 	head     *historypb.Head
 }
 
-// open returns a reader for the history from start to end, which have the syntax of historyclient.ParseMoment. targets
-// come from the command line. open resolves their custom resources, and fails if a resource or namespace is unknown.
+// open returns a reader for the history between the moments start and end, which have the syntax of
+// historyclient.ParseMoment. The targets come from the command line. Their custom resources are resolved here, and an
+// unknown resource or namespace is an error.
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {

@@ -35,8 +35,8 @@ type journalWriter struct {
 	line bytes.Buffer
 }
 
-// newJournalHandler returns a handler that writes to the journal. It fails if the journal is not available. If the
-// journal fails later, lines are written to fallback.
+// newJournalHandler returns a handler that writes to the systemd journal. It fails if the journal is not available. If
+// the journal fails later, lines are written to fallback.
 func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot use --log-outputs=systemd/journal: the systemd journal is not available")

@@ -13,14 +13,14 @@ import (
 // the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some only report a client's mistake. They enter as LevelInfo, which
-	// libraryHandler turns into debug.
+	// Log gRPC's errors at debug level, because some only report a client's mistake. The errors are passed to
+	// libraryHandler at LevelInfo, which it turns into debug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// DiscardGRPCLogs turns off gRPC's logging. Subcommands do not need it, because they report their own errors. The
-// server turns it on again in Run, and sends it to the member's logger.
+// DiscardGRPCLogs turns off gRPC's logging. Subcommands do not need that logging, because they report their own errors.
+// The server turns the logging on again in Run, and sends it to the member's logger.
 func DiscardGRPCLogs() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }

@@ -25,7 +25,7 @@ type Listener struct {
 	// Group is the raft group that --group-listen-client-urls names for this URL, or "". It does not restrict the
 	// listener, which serves the keys of all groups.
 	Group string
-	// Either holds the TLS configuration if the listener accepts both TLS and plain text. Otherwise the field is nil.
+	// Either, if not nil, is the TLS configuration of a listener that accepts both TLS and plain text.
 	Either *tls.Config
 }
 

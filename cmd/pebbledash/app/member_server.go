@@ -440,7 +440,8 @@ func corruptionError(c member.Comparison, selfID uint64) error {
 // Stop implements server.
 func (s *memberServer) Stop(ctx context.Context) error {
 	s.end()
-	// Close the watch cache (s.hub) while the gateway waits for its calls to finish. Closing it ends the watch streams.
+	// Close the watch cache (s.hub) while the gateway waits for its calls to finish. Closing the cache ends the watch
+	// streams.
 	var wg sync.WaitGroup
 	wg.Go(func() { s.gateway.Stop(ctx) })
 	wg.Go(s.hub.Close)

@@ -54,7 +54,8 @@ func screenOf(out io.Writer, environ []string) *screen {
 		s.pager = pager
 	}
 	if _, given := env("LESS"); !given {
-		// With FRX, less exits if the text fits on the screen, shows colours, and does not clear the screen on exit.
+		// With the options FRX, the pager "less" exits if the text fits on the screen, shows colours, and does not
+		// clear the screen on exit.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	return s

@@ -42,7 +42,7 @@ func newLiveLine(out io.Writer) *liveLine {
 	return &liveLine{out: out, terminal: isTerminal(out)}
 }
 
-// The method due reports whether it is time to update the line.
+// due reports whether it is time to update the progress line.
 func (l *liveLine) due(now time.Time) bool {
 	if l.terminal {
 		return now.Sub(l.shown) >= barInterval
@@ -124,7 +124,7 @@ type progress struct {
 	done, total int64
 }
 
-// newProgress returns a progress display for total bytes. A total of 0 means that it is not known yet.
+// newProgress returns a progress display for the given total number of bytes. Pass 0 if the total is not known yet.
 func newProgress(out io.Writer, what string, total int64) *progress {
 	p := &progress{line: newLiveLine(out), what: what, total: total, began: time.Now()}
 	p.line.shown = p.began

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// GOMAXPROCS is doubled only on a machine with fewer than manyProcessors processors.
+// manyProcessors is the lowest number of processors at which tuneGOMAXPROCS does not double GOMAXPROCS.
 const manyProcessors = 8
 
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes

@@ -237,8 +237,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// After the grace period, wait at most stopLimit longer, so that the shutdown cannot hang. [Main] has the same
-	// limit, but applies it only after a signal, not after a failure of the server.
+	// Once stopGrace has passed, wait at most another stopLimit, so that the shutdown cannot hang. [Main] also applies
+	// stopLimit, but only after a signal, not after a failure of the server.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

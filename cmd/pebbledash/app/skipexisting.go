@@ -86,7 +86,8 @@ func emptyAndLock(staging string) (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Fail only if the lock is held. Ignore other errors, because some network file systems cannot lock a directory.
+	// Fail only if another restore holds the lock. Ignore other errors, because some network file systems cannot lock a
+	// directory.
 	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, fmt.Errorf("another restore is writing to %s", staging)

@@ -57,7 +57,7 @@ func newVersionCommand() *cobra.Command {
 // printVersion prints the compatible etcd version, details of the build, and Pebbledash's own version.
 func printVersion(w io.Writer) error {
 	ver, commit := Version()
-	// Programs parse the first four lines, so they must keep etcd's format.
+	// The first four lines must keep etcd's format, because programs parse them.
 	_, err := fmt.Fprintf(w, `etcd Version: %s
 Git SHA: %s
 Go Version: %s

@@ -1,5 +1,5 @@
 // Package auth compares the server with etcd when authentication is on: which caller may call which
-// method, and which error the others get.
+// method, and which error a refused caller gets.
 //
 // testdata/matrix.txt has every RPC with every kind of caller: without a token, with an invalid one, with the wrong
 // roles, with the right role, as root, and with certificates. testdata/jwt.txt covers tokens that are signed elsewhere,

@@ -61,7 +61,7 @@ func findWeed() (string, error) {
 	return exec.LookPath(filepath.Join(cache, "tools/seaweedfs-4/bin/weed"))
 }
 
-// RunBucket starts SeaweedFS, which runs until the test ends. It skips the test if SeaweedFS is not installed.
+// RunBucket starts SeaweedFS, which runs until the test ends. If SeaweedFS is not installed, the test is skipped.
 func RunBucket(tb testing.TB) *Bucket {
 	tb.Helper()
 	weed, err := findWeed()

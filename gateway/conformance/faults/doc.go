@@ -75,7 +75,7 @@
 // serializable reads may be answered. Soon after a majority is up, writes must be answered too.
 //
 // These three faults also test that an idle member saves its commit index. A busy member saves it with each new entry
-// anyway, so they pause the load during most membership changes. Such a session passes only if it has exercised the
-// critical case: at least one member was killed while the last membership change was in its log, but not yet in its
+// anyway, so the faults pause the load during most membership changes. Such a session passes only if it has exercised
+// the critical case: at least one member was killed while the last membership change was in its log, but not yet in its
 // state on disk.
 package faults

@@ -8,8 +8,8 @@ import (
 
 const maxLines = 20
 
-// Verdict collects the violations that the checks of a history find. Its zero value is ready to use, and it
-// is safe for concurrent use.
+// Verdict collects the violations that a test's checks find. Its zero value is ready to use, and it is safe for
+// concurrent use.
 type Verdict struct {
 	mu     sync.Mutex // guards the fields below
 	lines  []string   // the first maxLines violations

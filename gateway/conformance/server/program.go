@@ -22,7 +22,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 		defer close(exited)
 		// dieWithParent kills the child when the thread that started it exits, so hold on to this thread.
 		//
-		// Unlock it at the end, or Go terminates the thread. That would kill any other child that was started on it.
+		// Unlock the thread at the end. Otherwise Go would terminate the thread, and so kill any other child that the
+		// thread has started.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -120,8 +120,8 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, clk: clock.Real{}}, nil
 }
 
-// Start starts a member and waits up to a minute until it serves clients. It gives up if the process exits or ctx is
-// done. The error quotes the end of the log.
+// Start starts a member and waits up to a minute until it serves clients. Start gives up if the process exits or ctx is
+// done. The error then quotes the end of the process's output.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	s, err := New(cfg)
 	if err != nil {

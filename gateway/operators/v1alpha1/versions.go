@@ -14,7 +14,8 @@ const (
 	// FieldFrom and FieldTo select a period. Each is a moment: a revision, a time, or a duration before now.
 	FieldFrom = "from"
 	FieldTo   = "to"
-	// FieldChanged, if true, leaves out the objects that have not changed between FieldFrom and FieldTo.
+	// FieldChanged names a boolean field. If the selector sets it to true, the list leaves out the objects that have
+	// not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
 	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions
 	// that match the query. In each version, Object is omitted, and Change names the field that matched.

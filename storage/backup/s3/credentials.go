@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// roleLimit is the time limit for fetching the credentials of a role.
+// roleLimit is the timeout of an HTTP request for the credentials of an AWS IAM role.
 const roleLimit = 10 * time.Second
 
 // A chain looks for credentials in the same order as Amazon's SDKs: environment variables, web identity, shared files,

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// download reads an object. If the response is cut short, it requests the remaining bytes.
+// download reads an object. If the response is cut short, the download requests the remaining bytes.
 type download struct {
 	ctx          context.Context //nolint:containedctx // Read has no context.
 	b            *Bucket

@@ -133,8 +133,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// Our own lock's timestamp serves as the bucket's current time. Another lock has expired if it is more than
 		// lockLife older. The same goes if it is that much newer, because the bucket's clock may have been set back.
 		//
-		// But a lock that was renewed since firstListing has a live holder, whatever its timestamp. It can be much
-		// newer than ours if our process froze after writing its own lock.
+		// But a lock that was renewed since firstListing has a live holder, whatever its timestamp. Such a lock can be
+		// much newer than ours if our process froze after writing our lock.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -66,7 +66,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of each service. It fails if there are no records at all.
+// lookUpServices returns the SRV records of the two services, etcd-server-ssl and etcd-server. It fails if there are no
+// records at all.
 //
 // It also fails if either lookup returns an error other than "not found". Continuing with incomplete records could make
 // this member form a different cluster than the other members.
@@ -78,8 +79,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// The resolver's search list may have completed cfg.SRV, for example "etcd" to "etcd.example.com.". Remember
-		// the full domain, so that the retry below can bypass the search list.
+		// The resolver may have expanded cfg.SRV with its search list, for example "etcd" to "etcd.example.com.".
+		// Remember the full domain, so that the retry below can bypass the search list.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		// A CNAME can lead to an unrelated domain, so accept only a domain that begins with cfg.SRV.
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
@@ -93,8 +94,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// Of etcd-server-ssl and etcd-server, one has records and the other has failed. The resolver tries each domain
-		// in its search list, so the error may come from an unrelated one. Retry in the domain that had the records.
+		// Of the lookups of etcd-server-ssl and etcd-server, one found records and the other failed. The resolver tries
+		// each domain in its search list, so the error may come from an unrelated domain. Retry in the domain that had
+		// the records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+

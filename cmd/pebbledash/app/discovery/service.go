@@ -167,8 +167,8 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 	defer cancel()
 	timer := s.cfg.Clock.NewTimer(maxWatch)
 	defer timer.Stop()
-	// Run the watch in a goroutine, because Watch blocks if the server does not answer. The timer must still be able to
-	// end the wait.
+	// Run the watch in a goroutine, because Watch blocks if the server does not answer. Even then, this function must
+	// return after maxWatch.
 	go func() {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {

@@ -25,8 +25,8 @@ type CompletedConfig struct {
 	// PeerLocalAddr is the source address of connections to other members. If it is the zero value, the system chooses
 	// the address.
 	PeerLocalAddr netip.Addr
-	// PeerTLS secures connections to and from other members. If PeerAutoTLS is set, its file names are filled in at
-	// startup.
+	// PeerTLS secures connections to and from other members. Its file names are filled in at startup if PeerAutoTLS is
+	// set.
 	PeerTLS     serving.TLSConfig
 	PeerAutoTLS bool
 	// InitialCluster lists all members as "name=url,name=url", sorted by name. If discovery is used, it is empty
@@ -75,7 +75,7 @@ type CompletedConfig struct {
 	EnablePprof           bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// TLS secures connections from clients. If AutoTLS is set, its file names are filled in at startup.
+	// TLS secures connections from clients. If AutoTLS is set, the file names in this field are filled in at startup.
 	TLS     serving.TLSConfig
 	AutoTLS bool
 	// SelfSignedYears is the lifetime of self-signed certificates.

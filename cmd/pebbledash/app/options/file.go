@@ -23,12 +23,13 @@ const ConfigFileFlag = "config-file"
 
 // section describes one level of keys in the configuration file: the top level, or the keys nested under one key.
 type section struct {
-	// prefix is put in front of a key to form the name of the key's flag.
+	// prefix is put in front of a key of the configuration file, to form the name of that key's flag.
 	prefix string
 	// flags maps keys of the configuration file to flag names. It overrides the default flag name,
 	// section.prefix + key.
 	flags map[string]string
-	// ignoredKeys holds etcd's keys that have no flag and no effect here. Each value is the reason.
+	// ignoredKeys holds the keys of etcd's configuration file that have no flag and no effect here. Each value explains
+	// why the key is ignored.
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
@@ -79,7 +80,7 @@ var (
 // fileReader sets flags from a configuration file.
 type fileReader struct {
 	fs *pflag.FlagSet
-	// setBy maps each flag to the key that has set it.
+	// setBy maps each flag to the YAML key that has set it.
 	setBy    map[string]string
 	warnings []string
 	errs     []error
@@ -168,7 +169,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	}
 }
 
-// set sets the flag that corresponds to a key.
+// set sets the flag that corresponds to a key of the configuration file.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	why := s.ignoredKeys[key]
 	if s.onlyListed && s.flags[key] == "" {
@@ -225,8 +226,8 @@ func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
 
-// reportUnknown reports an unknown key. A key that looks misspelt is an error. Any other key only causes a warning, and
-// is ignored as in etcd.
+// reportUnknown reports an unknown key in the configuration file. A key that looks misspelt is an error. Any other key
+// only causes a warning, and is ignored as in etcd.
 func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))
 	known = slices.AppendSeq(known, maps.Keys(s.flags))

@@ -15,7 +15,7 @@ type noopFlag struct {
 	name string
 	// etcdDefault is etcd's default value. Its Go type determines the type of the flag.
 	etcdDefault any
-	// reason explains why the flag has no effect. Messages append it after a colon.
+	// reason explains why the flag has no effect. In messages, this text follows a colon.
 	reason string
 	// values lists the values that etcd 3.4 to 3.7 accept. If it is nil, any value is accepted.
 	values []string

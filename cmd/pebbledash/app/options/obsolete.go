@@ -22,7 +22,7 @@ type obsoleteFlag struct {
 	gate string
 	// reason explains why the flag has no replacement. Messages append it after a colon.
 	reason string
-	// needsValue is set if the flag requires a value. It is ignored if the flag has a successor.
+	// needsValue is set if the flag requires a value. This field is ignored if the flag has a successor.
 	needsValue bool
 	// allowedValues lists the accepted values, starting with etcd's default. If it is nil, any value is accepted.
 	allowedValues []string

@@ -24,7 +24,7 @@ func nearest(input string, names []string) string {
 // distance returns the number of insertions, deletions, replacements and swaps of adjacent letters
 // that turn a into b.
 func distance(a, b string) int {
-	// Each row holds the edit distances from a prefix of a to every prefix of b.
+	// Each row holds the edit distances from one prefix of string a to every prefix of string b.
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

@@ -173,8 +173,9 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag helps to name flags that come in pairs like --client-crl-file and --peer-crl-file. The caller prepends o.prefix,
-// which is "peer-" for peers but empty for clients. So flag adds the missing "client-".
+// flag returns the name, without o.prefix, of one flag of a pair like --client-crl-file and --peer-crl-file. The caller
+// prepends o.prefix, which is "peer-" for peers but empty for clients. So for clients, the result begins with
+// "client-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

@@ -25,8 +25,8 @@ const (
 	pollInterval = 500 * time.Millisecond
 	// catchUpTimeout is how long to retry the writes of one resource while the control plane is not ready for them.
 	catchUpTimeout = 30 * time.Second
-	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. It leaves time for
-	// pods to terminate, which may take 30 seconds by default.
+	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. The timeout leaves
+	// time for pods to terminate, which may take 30 seconds by default.
 	stalledDeletionTimeout = 90 * time.Second
 	// failingDeletionTimeout replaces stalledDeletionTimeout if the namespace's conditions report that the deletion is
 	// failing.

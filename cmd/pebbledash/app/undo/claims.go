@@ -88,7 +88,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Skip an on-demand claim, unless the plan also restores its namespace or a workload that uses it.
+		// Skip a claim that is created only on demand, unless the plan also restores the claim's namespace or a
+		// workload that uses the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -117,9 +118,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 }
 
 // guardUnselectedClaims keeps the update of a workload from erasing a disk. An update can replace the workload's pods,
-// and a PersistentVolumeClaim that is being deleted survives only as long as they do. The user might not have selected
-// that claim, so guardUnselectedClaims looks for such claims in the cluster. [Plan.guardDeletingClaim] then warns the
-// user and refuses the update.
+// and a PersistentVolumeClaim that is being deleted survives only as long as those pods exist. The user might not have
+// selected the claim for the undo, so guardUnselectedClaims looks in the cluster for claims that are being deleted.
+// [Plan.guardDeletingClaim] then warns the user and refuses the update.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -185,8 +186,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // disk, guardDeletingClaim warns the user, and refuses updates to the workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	// Stop if the volume's name is invalid. An empty name means that the claim has no volume. Any other invalid name is
-	// unsafe to print in the shell command below.
+	// Stop if the volume's name is empty or invalid. An empty name means that the claim has no volume. An invalid name
+	// is unsafe to print in the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
@@ -196,8 +197,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim survives only while running pods use it. Updating a workload, such as a Deployment, can replace its
-	// pods. The deletion would then finish and erase the disk, so refuse these updates.
+	// The PersistentVolumeClaim is being deleted, and survives only while running pods use it. Updating a workload,
+	// such as a Deployment, can replace those pods. The deletion would then finish and erase the disk, so refuse these
+	// updates.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+

@@ -115,9 +115,9 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove the bound-by-controller annotation, so that the volume stays reserved for the claim in its
-			// claimRef. With the annotation, Kubernetes clears claimRef if that claim binds to a different volume. Any
-			// claim could then take this volume.
+			// Remove the bound-by-controller annotation, so that the volume stays reserved for the claim that the
+			// volume's claimRef names. With the annotation, Kubernetes clears claimRef if that claim binds to a
+			// different volume. Any claim could then take this volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -129,8 +129,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // restoreFieldManagers gives the restored fields back to their former field managers.
 //
 // The undo writes under its own manager name, and so becomes the owner of these fields. If it stayed the owner, the
-// next server-side apply by Helm, Flux or kubectl would conflict. Also, the undo counts as a person's tool, so a later
-// undo would mistake the controllers' fields for a person's.
+// next server-side apply by Helm, Flux or kubectl would conflict. Also, that name is one of the [tools] that write on
+// behalf of people. So a later undo would treat all these fields as a person's, even those that controllers had set.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
 	// A recreated object includes the fields that controllers had set before its deletion. Collect the managedFields

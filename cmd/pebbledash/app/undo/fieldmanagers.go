@@ -68,7 +68,7 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether the field manager o owns an annotation that marks it as kubectl or Helm (see
+// hasToolAnnotation reports whether the field manager o owns an annotation that identifies o as kubectl or Helm (see
 // [toolAnnotations]).
 //
 // REQUIRES: o comes from ownersOf, and was not narrowed to one field by owners.at or owners.field.
@@ -111,8 +111,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the comma-separated names of one class of field managers: people's tools if wantTools is set, and
-// otherwise controllers.
+// names returns the names of some of the field managers, separated by commas. It selects people's tools if wantTools is
+// set, and otherwise controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -126,9 +126,9 @@ func (all owners) names(wantTools bool) string {
 // isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. An
 // object also counts as declared if it has no field managers, or if one of them owns one of the [toolAnnotations].
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Judge by the managers of the object's content, such as its spec. A person who only adds a label to a controller's
-	// object is not its author. Metadata and status decide only if the content has no manager, as in a ConfigMap with
-	// nothing but labels.
+	// Identify the object's author from the managers of its content, such as its spec. A person who only adds a label
+	// to a controller's object is not its author. Metadata and status decide only if the content has no manager, as in
+	// a ConfigMap with nothing but labels.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -138,11 +138,12 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's field manager from entries, an object's managedFields, and gives its fields back.
+// transferFields removes the undo's field manager from an object's managedFields (the argument entries), and gives that
+// manager's fields back to their earlier owners.
 //
-// preferred holds the controllers' entries from just before the object was deleted. The first of them that owned a
-// field becomes its only owner. The other fields go to all their owners in fallback, the entries at the target time. A
-// field in neither list, such as a defaulted one, stays unowned.
+// The argument preferred holds the controllers' entries from just before the object was deleted. The first of these
+// controllers that owned a field becomes the field's only owner. The other fields go to all their owners in fallback,
+// which holds the entries at the target time. A field in neither list, such as a defaulted one, stays unowned.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -32,8 +32,9 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It adds the old version's finalizers, except
 // those of controllers. It also adds the [assignedFields] that were set explicitly, such as a hand-picked clusterIP.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// A Service's field was set explicitly if it has any field manager, because assigned values have none. A pod's node
-	// could also have been chosen by a controller, so there the manager must be a person's tool.
+	// A Service's field was set explicitly if it has any field manager, because a value that the control plane fills in
+	// has no manager. A pod's node could also have been chosen by a controller, so for a pod the manager must be a
+	// person's tool.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)

@@ -11,8 +11,8 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/value"
 )
 
-// A field holds the value and the owners (field managers) of one field of a Kubernetes object. It describes either the
-// old or the current version.
+// A field holds the value and the owners (field managers) of one field of a Kubernetes object. It comes either from the
+// version that the undo returns to, or from the current version.
 type field struct {
 	value  any
 	exists bool
@@ -70,8 +70,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 // choose picks the old or the current value of a field, without merging their parts. It picks the old value, unless
 // only controllers changed the field.
 func (m *merger) choose(path string, was, is field) field {
-	// The field's current owners are the managers that last changed it. A removed field has none, and Kubernetes does
-	// not record which manager removed it. The best guess is then its former owners.
+	// The field's current owners are the managers that last changed it. A removed field has no owners, and Kubernetes
+	// does not record which manager removed it. So assume that its former owners did.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners

@@ -29,8 +29,9 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the stored values from the undo's target time up to, but not including, Last. It is set only for
-	// PersistentVolumes, to detect whether a volume has served another claim or disk meanwhile.
+	// Between holds the values that the object has had since the undo's target time, except the newest value, which is
+	// in Change.Last. Between is set only for PersistentVolumes, to detect whether a volume has served another claim or
+	// disk meanwhile.
 	Between [][]byte
 }
 
@@ -43,8 +44,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers lists name patterns of additional field managers that act for people, as kubectl does. The plan does not
-	// treat these managers as controllers.
+	// Managers holds patterns for the names of additional field managers that act for people, as kubectl does. The plan
+	// does not treat these managers as controllers.
 	Managers []string
 }
 
@@ -57,8 +58,9 @@ type Plan struct {
 
 	byRef map[Ref]*Step
 	// ownersByUID helps to find the restored object that would create a new, empty PersistentVolumeClaim. For example,
-	// a restored database resource creates an instance resource, which creates the claim. The map holds the middle of
-	// such chains: the owner references of deleted [Follow] objects, by their old UID.
+	// a restored database resource creates an instance resource, which creates the claim. The map describes
+	// intermediate objects such as that instance: deleted objects that are left to their controllers ([Follow]). It
+	// holds their owner references, by each object's old UID.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -238,8 +240,8 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// Fields that controllers own normally keep their current values. A user who names an object gets all of it back.
-	// Nodes are never restored whole, because many controllers store state in them.
+	// Fields that controllers own keep their current values, unless the user has selected the object by name. In a Node
+	// they always keep their values, because many controllers store state in Nodes.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})

@@ -68,8 +68,8 @@ func (p *Plan) finish() {
 			need.onDemand = false
 		}
 	}
-	// Some objects are restored only for the sake of others. Skip them if no step needs them, as with a namespace that
-	// would stay empty.
+	// Some objects are restored only for the sake of others. Skip such an object if no step needs it. An example is a
+	// namespace that would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
 			s.skip(Leave, undeclaredReason(p.owners(s.old)))
@@ -83,7 +83,7 @@ func (p *Plan) finish() {
 }
 
 // leaveHelmRecords skips the Helm release records that are unsafe to restore. A release must not end up with two
-// deployed revisions, or with a pending revision that blocks Helm.
+// deployed Helm revisions, or with a pending one that blocks Helm.
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writeSteps() {
 		release := helmRelease(s.old)
@@ -206,8 +206,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An on-demand PersistentVolumeClaim is restored along with its namespace. Here an earlier undo recreated the
-		// namespace, but was interrupted before it got to the claim. Finish its work.
+		// A PersistentVolumeClaim with onDemand set is restored along with its namespace. Here an earlier undo
+		// recreated the namespace, but was interrupted before it got to the claim. So restore the claim now.
 		s.onDemand = false
 	}
 }

@@ -20,7 +20,7 @@ const (
 	ByScope    Specificity = iota // selected by namespace, as with "-n shop" or "-A"
 	ByResource                    // selected by resource, as with "rolebindings"
 	ByName                        // selected by name, as with "jobs/pay"
-	never                         // above any selection, for rules that the user cannot override
+	never                         // more precise than any selection, for rules that the user cannot override
 )
 
 // These kinds get special treatment. They are spelled as kindOf returns them.

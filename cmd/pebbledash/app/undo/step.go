@@ -75,8 +75,8 @@ type Step struct {
 	// keepsVolume is set if restoring an existing PersistentVolumeClaim would leave it on its current volume. The old
 	// version names either that volume or none.
 	keepsVolume bool
-	// refusal is the error for which the step was refused. NB: it is nil if the step was refused with only a text, by
-	// skip(Refuse, reason).
+	// refusal is the error that was passed to [Step.refuse]. NB: it is nil if the step was refused by calling
+	// skip(Refuse, reason) directly.
 	refusal error
 	failed  bool
 }

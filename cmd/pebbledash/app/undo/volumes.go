@@ -32,8 +32,8 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the target time of the undo.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
-	// moment.
+	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the time to which the
+	// undo goes back.
 	newUserOfDisk map[string]string
 }
 
@@ -111,9 +111,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns a PersistentVolume's newest version, or an error if the disk behind it might no longer hold the claim's
-// data. For example, the disk may have been erased or given to another claim. liveVolume is nil if the PersistentVolume
-// object was deleted; the disk can outlive it.
+// check returns a PersistentVolume's newest version. It returns an error if the volume's disk might no longer hold the
+// claim's data. For example, the disk may have been erased or given to another claim. liveVolume is nil if the
+// PersistentVolume object was deleted; the disk can outlive that object.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -190,7 +190,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 }
 
 // checkClaimSurvives runs just before a volume is recreated for an existing claim. It returns errChanged if the claim
-// is now gone or being deleted. Kubernetes would treat the volume as released, and might erase its disk.
+// is now gone or being deleted. If the volume were recreated anyway, Kubernetes would treat it as released, and might
+// erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
