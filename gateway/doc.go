@@ -15,7 +15,7 @@
 //
 // In each process, one *member.Member (storage/member) contains [4] to [7].
 //
-// A read begins like a write, with [1] to [3]. The sequencer then tells it which revision to read at, and raft
+// A read begins like a write, with [1] to [3]. The sequencer then chooses the revision to read at, and raft
 // confirms that this revision is current. The objects come from gateway/watchcache if they are in memory, and from
 // storage/mvcc otherwise.
 //
@@ -72,7 +72,7 @@
 //     only that call fails, with code Internal.
 //  3. Everything that clients send has a bound: the bytes of a request, the operations and the
 //     depth of a transaction, streams, connections, and the time that a write may wait.
-//  4. Keys may appear in the log. Values never do, because they hold Secrets.
+//  4. Keys may appear in log messages. Values never do, because they hold Secrets.
 //
 // # Concurrency
 //

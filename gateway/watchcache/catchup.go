@@ -95,7 +95,8 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the current chunk of events is full, and must end between prevRevision and revision.
+// fullAt reports whether the current chunk is too full to take an event of the given revision.
+// prevRevision is the revision of the previous event.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	// A chunk may exceed its limits, because a revision is never split. The chunk counts as full only between two
 	// revisions.

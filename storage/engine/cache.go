@@ -97,7 +97,7 @@ func (c *Cache) LimitGrowth() (release func()) {
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
 	// Pebble has one limit for blocks and memtables together, and c.memTables only estimates the memtables' part. So
-	// start from that estimate, and lower the limit in steps until enough blocks are evicted.
+	// start with the sum of both parts, and lower the limit in steps until enough blocks are evicted.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

@@ -21,8 +21,8 @@
 //	cluster           clusterVersion                       such as 3.6.0
 //	alarm, auth, authUsers, authRoles                      see Tables
 //
-// Integers are big-endian. The store's revision can be ahead of its last change, for example after a restore with
-// --bump-revision. To record that revision, the bucket "key" then ends with a tombstone of an empty key.
+// Integers are big-endian. The store's revision can be higher than that of its last change, for example after a restore
+// with --bump-revision. To record the store's revision, the bucket "key" then ends with a tombstone of an empty key.
 //
 // # Invariants
 //

@@ -1,5 +1,5 @@
-// Package app is the pebbledash command. It turns options into a configuration, opens the sockets and the log, runs the
-// member and its gateway, and stops them on a signal. It also has the subcommands.
+// Package app is the pebbledash command. It turns options into a configuration, opens the sockets, sets up logging,
+// runs the member and its gateway, and stops them on a signal. It also has the subcommands.
 //
 // Startup goes through Main, NewCommand and Run. A test may run several servers in one process: they share only the
 // runtime's settings, the umask and the loggers of libraries.

@@ -8,7 +8,7 @@
 //	system_test.go   a system: etcd or Pebbledash, with one member or three
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
-//	lost_test.go     provokes watches that only etcd cancels
+//	lost_test.go     provokes exception 11 below
 //	shrink_test.go   shortens a sequence that shows a difference
 //
 // Run it with one of:
