@@ -119,7 +119,7 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 const timesSlack = time.Hour
 
 // ForgetTimes deletes all but the last of the timestamps that are older than t, even if their revisions can still be
-// read. The last timestamp stays, because it also dates the unstamped revisions that follow it.
+// read. That one timestamp stays, because it also dates the unstamped revisions that follow it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -143,8 +143,8 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// checkTableIDs checks that the key of every row of the group has a known table ID. This ID is the byte of the key
-// prefix that identifies the kind of row (see doc.go).
+// checkTableIDs checks that each of the group's rows has a known table ID. This ID is the byte of the row's key that
+// identifies the kind of row (see doc.go).
 func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

@@ -52,7 +52,7 @@ type storeWalk struct {
 // tombstones of a pending [BulkDelete]: the walk skips those outside span.
 //
 // A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
-// store is compacted beyond the walk's first revision.
+// store is compacted beyond the start of [from, to].
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {

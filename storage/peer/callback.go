@@ -98,8 +98,8 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack dials the peer in the background, at the request of a peer that cannot dial this member. If too many
-// connections that the peer has requested are still open, callBack does nothing.
+// callBack handles a request from a peer that cannot dial this member: it dials that peer in the background. If too
+// many connections that the peer has requested are still open, callBack does nothing.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:

@@ -20,8 +20,7 @@ type outbox struct {
 	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
 
-	// The total size and the number of the raft messages, calls and replies in the queue. Both fields are written under
-	// mu.
+	// The total size and the number of the queued [record] values. Both fields are written under mu.
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn. No other lock is taken

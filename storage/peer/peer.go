@@ -132,8 +132,8 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// broken is set when a connection to the peer breaks, and allows one call of Handler.Lost, which reports the
-		// peer as down. The flag is cleared at that call, so that the report is not repeated.
+		// broken is set when a connection to the peer breaks. It is cleared when this loop reports the peer as down
+		// (Handler.Lost), so that the report is not repeated.
 		broken bool
 		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down.
 		//

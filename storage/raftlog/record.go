@@ -120,7 +120,7 @@ func (w *recordWriter) end() error {
 	return w.err
 }
 
-// item is one decoded part, such as a raft entry or a truncation, of a log file's record.
+// item is one decoded part of a log file's record. For example, an item can be a raft entry or a truncation.
 type item struct {
 	kind     byte
 	group    mvcc.GroupID

@@ -22,7 +22,7 @@ type merge struct {
 	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
 	last heldRevision
 	// largest estimates which queued revision has the most bytes of events. When that revision leaves the queues, the
-	// remaining revisions are not measured again, so the estimate can be too low.
+	// remaining revisions are not measured again, so largest.bytes can be too low.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete

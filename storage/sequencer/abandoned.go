@@ -32,7 +32,7 @@ type Findings struct {
 	// The value is the index at which core's log should have the first such change. The cluster committed the change at
 	// that index, so the entries in core's local log from there on were never committed.
 	MissingDecision uint64
-	// Unverified is set if a decision may be missing although MissingDecision is 0. That happens if a group has applied
+	// Unverified is set if MissingDecision may have overlooked a missing decision. That happens if a group has applied
 	// a multi-group change, but has compacted the revisions needed to compare the change with core's log.
 	Unverified bool
 }
