@@ -150,8 +150,8 @@ func (k *keeper) EndRound(to int64) {
 	}
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// Revisions get timestamps only once all members support them. So the cluster has, or recently had, a member
-		// that runs an older release.
+		// Revisions get timestamps only once all members support timestamps. So this error means that a member runs an
+		// older release, or did until recently.
 		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {

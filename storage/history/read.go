@@ -172,7 +172,7 @@ func (r *reader) slot(s slot) error {
 	r.seek = s.versionsKey(r.seek[:0], r.span.Key)
 	var ok bool
 	if r.span.Single() {
-		ok = r.it.SeekPrefixGE(r.seek) // The bloom filters skip SSTables that do not have the key.
+		ok = r.it.SeekPrefixGE(r.seek) // The bloom filters skip sstables that do not have the key.
 	} else {
 		ok = r.it.SeekGE(r.seek)
 	}

@@ -160,8 +160,7 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
 			// A checkpoint serves to lower the TTL that a new leader would give the lease. Here that TTL does not
-			// exceed the lease's remaining time, for example just after a renewal. So there is nothing to lower yet:
-			// postpone the checkpoint.
+			// exceed the time left until expiry, for example just after a renewal. So postpone the checkpoint.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

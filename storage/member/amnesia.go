@@ -13,10 +13,9 @@ import (
 // amnesiaGuard keeps a member that has lost its data from taking part in raft. Such a member has forgotten its votes
 // and the writes that it acknowledged, so it could help to elect a leader that lacks those writes.
 //
-// An initial member with an empty raft log cannot tell whether it is new or has lost its data. Its peers can tell: each
-// member publishes its client URLs before it serves, so a member without published URLs has never served (see
-// [hasServed]). The member therefore drops all raft messages until [amnesiaGuard.confirm] has learned from the peers
-// that the member is new.
+// An initial member with an empty raft log cannot tell whether it is new or has lost its data. So it drops all raft
+// messages until its peers confirm that it is new (see [amnesiaGuard.confirm]). The peers can tell: each member
+// publishes its client URLs before it serves, so a member without published URLs has never served (see [hasServed]).
 //
 // checkNew and checkRestored make a similar check during startup, but they let the member start if no peer answers.
 type amnesiaGuard struct {

@@ -130,8 +130,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to get a checkpoint without an unfinished bulk delete, one that is still writing its
-// tombstones. After that many attempts, the backup accepts an unfinished bulk delete.
+// maxBulkTries limits the attempts to get a checkpoint in which every bulk delete has finished writing its tombstones.
+// After that many attempts, the backup accepts an unfinished bulk delete.
 //
 // The retries help only older releases. After a restore by such a release, an unfinished bulk delete also deletes keys
 // that are written later. This release removes the bulk delete during the restore ([mvcc.Adopt]).

@@ -41,8 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Refuse if another group has its part of a multi-group change that core has not logged. The new cluster would have
-	// half a transaction. Do so before any log is modified, so that the member can still rejoin its old cluster.
+	// If a group has its part of a multi-group change that core has not logged, the new cluster would have half a
+	// transaction. Refuse before any log is modified, so that the member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}

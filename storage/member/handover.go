@@ -91,8 +91,8 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	defer cancelPause()
 	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), limit, group.ErrTimeout)
 	defer cancelTransfer()
-	// Let the writes in flight finish before the transfer ends this sequencer's epoch. Otherwise their outcome would be
-	// unknown.
+	// Let the writes in flight finish first. Otherwise their outcome would be unknown, because the transfer ends this
+	// sequencer's epoch.
 	if resume, err := ho.seq.local.Pause(pauseCtx); err == nil {
 		defer resume() // Unpause the sequencer, unless its epoch has ended by then.
 	}
