@@ -40,7 +40,7 @@ func (rt *raftTransport) Send(g mvcc.GroupID, messages []*raftpb.Message) {
 func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 	switch msg.GetType() { //nolint:exhaustive // All other types are sent at once.
 	case raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp:
-		// A heartbeat with a Context field must not be delayed, because linearizable reads wait for it.
+		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
 		// An append without entries carries only the commit index. The sequencer can delay such an append, because the

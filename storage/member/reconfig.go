@@ -116,8 +116,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// This member might never apply its own removal, because the other members no longer talk to it. The local
-			// member list can therefore still include this member. So leave this member out of the result.
+			// This member might never apply its own removal, because the other members no longer talk to it. So drop
+			// this member from the local member list, which can still include it.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}

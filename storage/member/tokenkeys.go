@@ -46,7 +46,7 @@ const (
 	// tokenKeyAhead is the delay between creating the next signing key and signing tokens with it. The delay gives the
 	// other members time to fetch the key.
 	tokenKeyAhead = time.Hour
-	// tokenKeyInterval is how often a member fetches the other members' keys for auth tokens.
+	// tokenKeyInterval is how often a member fetches the other members' token-signing keys.
 	tokenKeyInterval = 10 * time.Minute
 	// maxTokenKeys bounds the number of a member's token-signing keys. It allows for the previous, the current and the
 	// next key.
@@ -106,7 +106,7 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // level. If the result is true, every current and future member supports per-member keys.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's keys for tokens, and fetches those of the other members. It also fetches each member's
+// loop renews this member's token-signing keys, and fetches those of the other members. It also fetches each member's
 // clock offset, because clocks drift, and a token expires by the clock of the member that issued it.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
