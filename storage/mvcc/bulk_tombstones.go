@@ -22,8 +22,8 @@ type bulkKeys struct {
 	// attached is an iterator over a lease's keys in the lease index. It is set only if the bulk delete revokes a
 	// lease.
 	attached *engine.Iterator
-	// data is set only if the bulk delete revokes a lease. It is an iterator for looking up the versions of that
-	// lease's keys.
+	// data is an iterator for looking up the versions of a lease's keys. It is set only if the bulk delete revokes a
+	// lease.
 	data *engine.Iterator
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes

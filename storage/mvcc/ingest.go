@@ -389,7 +389,7 @@ func (s *Store) Restored() (index, term uint64, err error) {
 
 // checkKey returns an error unless key is a valid Pebble key of the group (see Layout in doc.go).
 func (g GroupID) checkKey(key []byte) error {
-	// The shortest valid key consists of the group's ID (2 bytes), a letter such as tableMeta, and 0x00.
+	// The shortest valid key consists of the group's ID (2 bytes), a table's letter (1 byte), and 0x00.
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
 		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}

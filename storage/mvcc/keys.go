@@ -73,7 +73,7 @@ func (g GroupID) table(dst []byte, table byte) []byte {
 	return append(dst, byte(g>>8), byte(g), table)
 }
 
-// bounds returns the range of the group's engine keys in the table that the given byte names. lower is inclusive, and
+// bounds returns the range of the group's Pebble keys in one table (see Layout in doc.go). lower is inclusive, and
 // upper is exclusive.
 func (g GroupID) bounds(table byte) (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, table)), engine.AppendPrefix(g.table(nil, table+1))

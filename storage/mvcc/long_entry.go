@@ -74,8 +74,8 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// A crash can leave a long entry partly written, and this batch might hold only entries that precede it. So keep
-	// the metaUnfinished marker until the applied revision has reached the revision in the marker.
+	// After a crash, this batch might hold only entries that precede a partly written long entry. So keep the
+	// metaUnfinished marker until the applied revision has reached the revision in the marker.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -39,8 +39,8 @@ func (s *Store) Stats() Stats {
 }
 
 // versionBytes returns the size of the two rows that store a version (see doc.go). The data row ('k') holds the key and
-// the version's encoded metadata and value, whose size is the argument record. The row in the revision index ('r')
-// holds the key again.
+// the version's encoded metadata and value. The row in the revision index ('r') holds the key again. The last argument
+// is the size of the encoded metadata and value.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // The revisions and the key terminators take 24 bytes.
 	return int64(fixed + 2*len(key) + record)
