@@ -117,7 +117,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
 			// This member might never apply its own removal, because the other members no longer talk to it. So drop
-			// this member from the local member list, which can still include it.
+			// this member from the result, in case the local member list still includes it.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
