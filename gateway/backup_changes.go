@@ -35,7 +35,7 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	return toGRPC(s.store.WriteChanges(ctx, after, r.AllowGap, out))
 }
 
-// source returns a description for a backup client: this member's IDs, name, product version and active alarms.
+// source returns this member's IDs, name, product version and active alarms, to be sent to a backup client.
 func (s *backupServer) source() *backuppb.Head {
 	self := s.store.Status()
 	head := &backuppb.Head{ClusterId: self.ClusterID, MemberId: self.MemberID, Version: s.cfg.ProductVersion, Alarms: s.activeAlarms()}

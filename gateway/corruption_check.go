@@ -9,7 +9,7 @@ import (
 )
 
 // maxComparisons is the maximum number of attempts to compare the members' data after one compaction. Each attempt
-// reads all keys, so the attempts must not go on for as long as a member is down.
+// reads all keys, so the attempts must end even if a member stays down.
 const maxComparisons = 3
 
 // corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.

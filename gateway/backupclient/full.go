@@ -78,8 +78,7 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 // could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	// If there was a compaction at exactly this revision, the member returns the hash from before the compaction. That
-	// hash covers versions that the backup lacks. Recognize it by its compacted revision, which is older than the
-	// backup's.
+	// hash covers versions that the backup lacks. Such a hash comes with a compacted revision below head.Compacted.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

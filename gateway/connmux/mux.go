@@ -145,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands the connection c to the HTTP server, in the form of the second argument, which wraps c. passToHTTP
-// always returns an error, so that gRPC abandons its handshake.
+// passToHTTP hands the connection c to the HTTP server. The second argument is the same connection, in the form that
+// net/http needs. passToHTTP always returns an error, so that gRPC abandons its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()

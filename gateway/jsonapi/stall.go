@@ -10,8 +10,8 @@ import (
 )
 
 // A long JSON response stays in memory until the client has read all of it, and does not count towards the gRPC
-// server's memory limits. To keep a stalled client from holding that memory, the response is written pieceBytes at a
-// time. The client must read each part within Config.StallTimeout. Short responses have no deadline.
+// server's memory limits. To keep a stalled client from holding that memory, the response is written in pieces. The
+// client must read each piece within Config.StallTimeout. Short responses have no deadline.
 const (
 	pieceBytes          = 1 << 20
 	defaultStallTimeout = time.Minute
