@@ -128,8 +128,8 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns how much longer a call may wait for its client. Use it each time the client has read a
-// message.
+// nextStallBudget returns how much longer a call may wait for its client. Use it each time the client has read or sent
+// a message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }

@@ -36,8 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits the number of resources, and of namespaces, for which a response shows their share of the
-	// matches.
+	// maxShares limits how many resources, and how many namespaces, a response lists with their match counts.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20

@@ -113,8 +113,8 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has read nothing for WriteTimeout while it holds up the server. That is the
-	// case if a write is blocked, or if unread data in the socket delays further data or a graceful close.
+	// Close the connection if the client holds up the server and has read nothing for WriteTimeout. The server is held
+	// up if a write is blocked, or if unread data in the socket delays further data or a graceful close.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
