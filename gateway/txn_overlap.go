@@ -170,15 +170,15 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if one operation puts a key, and another operation puts or deletes it. A nested transaction
 // counts as one operation. check also sorts c.puts and c.dels, and removes duplicates from c.puts.
 func (c *changes) check() error {
-	// Each change has an owner, the operation that makes it. Changes with the same owner come from one nested
-	// transaction, and need no check here: changesOf has already checked each branch of that transaction. The two
-	// branches cannot conflict with each other, because only one of them runs.
+	// The owner of a change is the top-level operation that contains it. Changes with the same owner come from one
+	// nested transaction, and need no check here: changesOf has already checked each branch of that transaction. The
+	// two branches cannot conflict with each other, because only one of them runs.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
 	// Sweep over the puts and deletes in key order. The variable farthest points to the delete whose range ends last,
-	// among those seen so far. A put must ignore that delete if both have the same owner (the operation that contains
-	// them). Such a put is checked against runnerUp, the delete that ends last among those of other owners.
+	// among those seen so far. A put with the same owner as that delete is checked against runnerUp instead: the delete
+	// that ends last among those of other owners.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -53,9 +53,9 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p.data to the next write, and frees p.buffer once it is no longer needed. Large data is normally
-// referenced instead of copied, unless forceCopy is set. Adding a piece without data is a way to keep its buffer alive
-// until after the write.
+// add appends p.data to the next write, and frees p.buffer once it is no longer needed. Large data is referenced
+// instead of copied, unless forceCopy is set. Adding a piece without data is a way to keep its buffer alive until after
+// the write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

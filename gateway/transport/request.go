@@ -24,7 +24,7 @@ type request struct {
 	tap    tap.Info
 	// base carries the client's peer.Peer and the request's metadata.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// contentType is the content type of the answer. The field encoding names the compression of messages.
+	// contentType is the content type of the answer. request.encoding names the compression of messages.
 	contentType, encoding string
 	// length is the content-length, or -1 if there is none.
 	length int

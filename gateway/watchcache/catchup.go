@@ -116,8 +116,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which it pays to sort the events in each part ([segment]) of
-// the hub's window by key. Each watcher can then look up its keys instead of scanning all events of that part.
+// minLaggingForSort is the number of lagging watchers at which it pays to sort each [segment] of the hub's window by
+// key. Each watcher can then look up its keys instead of scanning all events of the segment.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next

@@ -525,8 +525,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Leave the bulk delete to the next call, because it can end live delivery to a span. The events
-				// collected so far must be in the spans' logs by then, and they are appended only after this loop.
+				// A bulk delete can end live delivery to a span, so the events collected so far must first reach the
+				// spans' logs. They are appended only after this loop, so leave the bulk delete to the next call.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
