@@ -61,7 +61,7 @@ func (r request) promise() string {
 	}
 }
 
-// The variable promises lists the SLOs in the order of the report's table, with their bounds in seconds.
+// promises is the list of SLOs, in the order of the report's table, with their bounds in seconds.
 var promises = []struct {
 	name  string
 	bound float64

@@ -40,8 +40,9 @@ type resource struct {
 type object struct {
 	key []byte
 	mu  sync.Mutex // held during a request; guards the fields below
-	// mod is the object's mod revision. The field version counts the object's updates.
-	mod     int64
+	// mod is the object's mod revision.
+	mod int64
+	// version counts the object's updates.
 	version int
 }
 

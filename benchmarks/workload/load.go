@@ -17,7 +17,7 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys in a put or get load; 0 means the default.
 	keys int
-	// folder is the part of a key's path before the key's number. If it is empty, reads use readFolder, and puts use
+	// folder is the last directory in each key's path. If folder is empty, reads use readFolder, and puts use
 	// Load.Name.
 	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
