@@ -129,7 +129,7 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // restoreFieldManagers gives the restored fields back to their former field managers.
 //
 // The undo writes under its own manager name, and so becomes the owner of these fields. If it stayed the owner, the
-// next server-side apply by Helm, Flux or kubectl would conflict. Also, that name is one of the [tools] that write on
+// next server-side apply by Helm, Flux or kubectl would conflict. Also, the undo is one of the [tools] that write on
 // behalf of people. So a later undo would treat all these fields as a person's, even those that controllers had set.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()

@@ -138,10 +138,10 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's field manager from an object's managedFields (the argument entries), and gives that
-// manager's fields back to their earlier owners.
+// transferFields removes the undo's field manager from an object's managedFields entries, and gives that manager's
+// fields back to their earlier owners.
 //
-// The argument preferred holds the controllers' entries from just before the object was deleted. The first of these
+// The preferred list holds the controllers' entries from just before the object was deleted. The first of these
 // controllers that owned a field becomes the field's only owner. The other fields go to all their owners in fallback,
 // which holds the entries at the target time. A field in neither list, such as a defaulted one, stays unowned.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {

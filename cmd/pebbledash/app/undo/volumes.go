@@ -32,8 +32,8 @@ type pastVolume struct {
 // pastVolumes holds the PersistentVolumes that have changed since the target time of the undo.
 type pastVolumes struct {
 	byName map[string]*pastVolume
-	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the time to which the
-	// undo goes back.
+	// newUserOfDisk maps a disk to the name of a PersistentVolume that began using the disk after the undo's target
+	// time.
 	newUserOfDisk map[string]string
 }
 
