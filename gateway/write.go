@@ -92,7 +92,7 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// doAs checks the caller's permission with the given [users.Rule], and then runs op, a write, on that caller's behalf.
+// doAs checks the given [Caller] against the [users.Rule], and then runs op, a write, on that Caller's behalf.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = w.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = w.do(ctx, op, checked)

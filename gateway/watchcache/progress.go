@@ -7,9 +7,10 @@ import "cmp"
 //   - R must be below every undelivered event.
 //   - R must be at least the highest revision that the client has seen (Stream.maxShown).
 //
-// Usually all events are delivered, and R is the hub's revision (Hub.fanned). But under constant load, some events
-// might always be undelivered, and there might never be a valid R. If watcher A has received revision 15 while watcher
-// B still waits for 11, R must be both at least 15 and below 11. By the time B reaches 15, A has moved on.
+// Usually all events are delivered, and R is the hub's revision (Hub.fanned). But under constant load, the stream
+// might never run out of events to deliver, and there might never be a valid R. If watcher A has received revision 15
+// while watcher B still waits for 11, R must be both at least 15 and below 11. By the time B reaches 15, A has moved
+// on.
 //
 // So the stream sets a barrier, at 15 in this example: A pauses there until B has reached it too. The stream sets no
 // barrier while a watcher is catching up on old events, because that may take long.

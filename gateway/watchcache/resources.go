@@ -136,7 +136,7 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	// Use the same load of the map for the lookup and for the maxResources check. The second attempt below, under the
 	// lock, does so too.
 	//
-	// If each had its own load, another goroutine could add this very resource in between, and fill the map. The result
+	// With two separate loads, another goroutine could add this very resource in between, and fill the map. The result
 	// would then be nil, and the resource's buffer would silently miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {

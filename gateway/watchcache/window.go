@@ -34,9 +34,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if this [segment] of the window holds a bulk delete. The delete's revision is then the only element
-	// of segment.batches in use. Read this field only after seeing segment.n > 0, because storing segment.n publishes
-	// it.
+	// bulk is set if this [segment] of the window holds a bulk delete. The segment then has only one batch, which ends
+	// at the delete's revision. Read this field only after seeing segment.n > 0: storing segment.n publishes the field.
 	bulk *bulk
 	// These fields count the bytes and events in this part of the window. A bulk delete's events are added later, when
 	// they are loaded (window.grow).

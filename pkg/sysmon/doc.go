@@ -5,9 +5,9 @@
 // polls until that write is synced to disk. In a server that serves kube-apiserver, this polling takes a sixth of the
 // server's CPU time.
 //
-// The cost comes from waking up: each wake-up resets the interval to 20 µs. A busy program has no such wake-ups,
-// because its monitor never sleeps. So that monitor gradually backs off to one poll every 10 ms. [KeepAwake] imitates
-// such a program by holding one P in a system call, so that the Ps are never all idle.
+// The cost comes from waking up: each wake-up resets the interval to 20 µs. In a busy program the monitor never sleeps,
+// so nothing resets the interval, and it gradually grows to 10 ms. [KeepAwake] imitates such a program by holding one P
+// in a system call, so that the Ps are never all idle.
 //
 // The held P does not delay the garbage collector, but it cannot run other goroutines. So when the load grows,
 // KeepAwake releases the P within a quarter of a second.

@@ -100,7 +100,7 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
 		// An entry's number is max(now, previous+1). The last number lies far in the future, so the clock must have
-		// been wrong, and the numbers no longer show the entries' age. Keep a fixed number of entries instead.
+		// gone back, and the numbers no longer show the entries' age. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))
