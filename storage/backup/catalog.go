@@ -156,7 +156,7 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
-	// The segments that follow the hole cannot be restored. To is the end of the last of them.
+	// To is the end of the last [Segment] that this hole makes unrestorable.
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment

@@ -68,8 +68,8 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// In a directory, locks never expire, so the lock alone keeps Prune away. Add no suffix to the name, because
-		// older releases could then not read the repository.
+		// In a directory, locks never expire, so the lock alone keeps Prune away. Add no suffix: older releases
+		// cannot read a repository whose file names have one.
 		return ""
 	case ok:
 		return generation

@@ -109,8 +109,8 @@ func (c *Catalog) isCurrent(name string) bool {
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
 }
 
-// checkPrunable returns an error if a Prune might remove something that is needed. The argument stored holds the size
-// of each file in the repository, by name.
+// checkPrunable returns an error if a Prune might remove something that is needed. The given map holds the size of
+// each file under the repository's files/ directory, by name.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
 		// A manifest was listed, but could not be found when it was read. Do not prune: the manifest may still
