@@ -53,7 +53,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 }
 
 // CheckLevels reads the whole database, including shadowed rows. It returns an error if a block's checksum is wrong or
-// the sstables are in the wrong order.
+// the SSTables are in the wrong order.
 func CheckLevels(db *DB) error {
 	if err := db.pebble.CheckLevels(nil); err != nil {
 		return fmt.Errorf("engine: the database integrity check failed: %w", err)

@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// setTableOptions sets the format of sstables, both for those that Pebble writes and for those of a TableWriter.
+// setTableOptions sets the format of the SSTables that Pebble and TableWriter write.
 func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name

@@ -177,7 +177,7 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// Before this group attaches its first key, core must record that the group has keys of the lease. Only a
+		// Before this group can attach keys to the lease, core must record that the group uses the lease. Only a
 		// [MultiGroup] can write to both core and this group. A revocation removes core's record, so the record also
 		// proves that the lease exists.
 		if !e.cfg.Leases.Joined(id, e.group) {

@@ -18,7 +18,7 @@ type Space interface {
 //
 // It cannot see the unapplied changes of a group's own [Evaluator]. So the caller must put each group of a batch on
 // hold: stop its Evaluator, and wait until it has nothing in flight. Core is always one of these groups, because it
-// stores the leases and commits the batch. The hold must last until the batch is applied.
+// stores the leases and logs the entry that decides the batch. The hold must last until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router

@@ -18,9 +18,9 @@ type Router interface {
 //   - for a [Mirror], which copies changes from another cluster, all groups.
 //   - for any other request, the core group.
 //
-// NB: the result can omit core although the request needs core. When a put attaches a group's first key to a lease,
-// core must record that (see [Leases]). Only evaluation detects this case. Evaluation then returns ErrMultiGroup, and
-// the caller retries the request with a [MultiGroup].
+// NB: the result can omit core although the request needs core. The first time that a group attaches a key to a given
+// lease, core must record that (see [Leases]). Only evaluation detects this case. Evaluation then returns
+// ErrMultiGroup, and the caller retries the request with a [MultiGroup].
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

@@ -154,8 +154,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change normally carries the member's description, which replaces its row in the member table. But
-	// [Log.MakeSole] forces a promotion to voter without a description, so that promotion must keep the row.
+	// A change normally carries a description that replaces the member's row in the member table. The promotion to
+	// voter in [Log.MakeSole] carries no description, so the row must be kept.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
