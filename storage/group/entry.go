@@ -101,7 +101,7 @@ func (c *compressor) compress(data []byte) []byte {
 
 const (
 	// sampled is the number of bytes that looksRandom examines. Each of these bytes comes from a different 8-byte word,
-	// so the input must be at least 8 times as long. That minimum length is worthSampling.
+	// so the input needs at least 8*sampled bytes. That minimum is worthSampling.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )

@@ -203,8 +203,8 @@ type Group struct {
 	incoming []*Incoming
 	// restoring counts the snapshots that are being restored.
 	restoring int
-	// deferredAppends queues the entries, votes and later snapshots that raft asks to write to the log during a
-	// restore.
+	// deferredAppends queues the log writes that must wait until a snapshot is restored: entries, votes and later
+	// snapshots.
 	deferredAppends []*raftpb.Message
 	// unlogged holds the traces of requests whose entries are not synced yet.
 	unlogged []*tracing.Request
@@ -575,9 +575,9 @@ func (g *Group) apply(m *raftpb.Message) {
 // that index later, together with the next entries.
 func (g *Group) log(m *raftpb.Message) {
 	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A restarted replica applies
-	// configuration changes up to its stored commit index. Safety requires that this index covers every change in its
-	// log, except perhaps the last. It does, because each change is written together with the newest commit index, and
-	// is proposed only after the previous change has committed.
+	// configuration changes up to its stored commit index. Safety requires that this index covers every change in the
+	// log, except perhaps the last. This holds, because each change is written together with the newest commit index,
+	// and is proposed only after the previous change has committed.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -35,8 +35,8 @@ type appliedNote struct {
 	response *raftpb.Message
 	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
 	epoch uint64
-	// The field own counts the batch's entries that this member was waiting for in its [inflightQueue]. Entries of an
-	// epoch that has ended do not count, because the member no longer waits for them.
+	// own counts the batch's entries that this member was waiting for in its [inflightQueue]. Entries of an epoch that
+	// has ended do not count, because the member no longer waits for them.
 	own int
 	// evaluated is the part of appliedNote.own that the evaluator must be told about. It leaves out the entries of
 	// Submit and SpreadCommitIndex, and all but the last piece of a split entry.

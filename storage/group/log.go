@@ -438,9 +438,9 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 }
 
 // tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each entry to shouldStop until a call
-// returns true. The result "from" then equals lo.
+// returns true or the range ends. It returns from == lo.
 //
-// If entry lo is not cached, tailEntries reads nothing, and "from" is greater than lo. The caller must then read
+// If entry lo is not cached, tailEntries reads nothing and returns from > lo. The caller must then read
 // [lo, from) from disk first.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()

@@ -11,8 +11,7 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthPlaceholder is the smallest entry size at which a placeholder pays off. The placeholder keeps raft from
-	// copying the entry.
+	// worthPlaceholder is the smallest entry size at which a placeholder is cheaper than letting raft copy the entry.
 	worthPlaceholder = 1 << 10
 	// placeholderFormat is the first byte of a placeholder, the short stand-in that raft gets for a large entry. No
 	// real entry begins with this byte. The placeholder's other bytes are an index into Group.realData.

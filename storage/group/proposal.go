@@ -140,8 +140,7 @@ func (g *Group) DoAsync(ps []*Proposal) {
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
 // finishNow is the fast half of [Finish]: it wakes the goroutines that block in Wait. Calling a listener can take
-// longer, so finishNow only appends the proposals that have a listener to toNotify. The caller must pass the result to
-// notify.
+// longer, so a proposal with a listener is only appended to toNotify. The caller must pass the result to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

@@ -37,8 +37,8 @@ type cut struct {
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that c applies to. They cover the versions in the time [slot] c.slot: those
-// of the keys in the [class] c.class, or those of all keys if c.class is -1.
+// bounds returns the ranges of Pebble keys that c applies to. They cover the versions in c's time [slot]. If c is
+// restricted to one [class], they cover only the versions of that class.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
@@ -305,7 +305,7 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 			continue
 		}
 		// If a clock was set back, a revision below rev can have the latest time. So scan the revisions up to rev,
-		// starting [slack] before the time of rev.
+		// starting at rev's time minus the allowance for clock skew ([slack]).
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
