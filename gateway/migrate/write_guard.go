@@ -39,8 +39,8 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrSourceWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
-		return fmt.Errorf("%w (cannot rule out writes after revision %d, "+
-			"because the source has compacted later revisions)", ErrSourceWritten, g.head)
+		return fmt.Errorf("%w (the changes after revision %d cannot be checked, because the source has compacted them)",
+			ErrSourceWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}

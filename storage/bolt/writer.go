@@ -45,8 +45,8 @@ const (
 // computes it.
 type Layout struct {
 	root uint64
-	// namesPage is the first page after the last bucket's rows and any padding. The pages from there to the end of the
-	// file belong to the top-level tree, which lists the buckets by name.
+	// namesPage is the first page of the top-level tree, which lists the buckets by name. That tree is the last part of
+	// the file, after the buckets and any padding.
 	namesPage uint64
 	pages     uint64
 }

@@ -167,8 +167,7 @@ func (r *request) mirrorGrant(g LeaseGrant) {
 	r.lease(g.ID, true)
 }
 
-// mirrorRevoke revokes a lease for a [Mirror] request. It does nothing if the request's changes leave any key attached
-// to the lease.
+// mirrorRevoke revokes a lease for a [Mirror] request, but only if the lease has no keys after the request.
 func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil

@@ -26,8 +26,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader evaluates nothing during a log append, so the finished append covers all requests in g.unlogged. A
-	// follower has only forwarded them, and cannot tell whether they are logged.
+	// A leader evaluates nothing during a log append, so the finished append covers all requests in g.unlogged. If
+	// another member leads the group, this replica cannot tell whether the requests are logged.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

@@ -66,8 +66,8 @@ func (k *keeper) BeginRound(from, to int64) {
 // versions).
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. The versions that a round of [mvcc.Store.Scrub] copies to the history can be
-// deleted from there only after the round has ended. So a large round would take the history far beyond its size limit.
+// MaxRoundBytes implements mvcc.Keeper. It keeps each round of [mvcc.Store.Scrub] small. The history cannot trim a
+// round's versions until the round has ended, so a large round would take it far beyond its size limit.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.

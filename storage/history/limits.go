@@ -71,8 +71,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// other is the [class] of the keys outside any Kubernetes resource. If [Other] has no limits of its own, it is
-	// missing from the map. The result is then class 0, which has the default limits.
+	// Keys outside any Kubernetes resource have the limits that are set for [Other], or else the defaults (class 0).
 	other := c.byName[Other]
 	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {

@@ -82,8 +82,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 
 // checkNewTimeout is how long a member, at its first start, looks for an existing cluster.
 //
-// The timeout is short, as in etcd, because the members of a new cluster often wait for all of it: peers that are still
-// starting accept connections, but cannot answer yet.
+// The timeout is short, as in etcd, because the members of a new cluster often wait until it expires. Peers that are
+// still starting accept connections, but cannot answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first

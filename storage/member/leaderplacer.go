@@ -175,8 +175,8 @@ func (p *leaderPlacer) checkSequencer() {
 	}
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.cfg.Logger.Warn("transferring leadership of the core group: "+
-			"timed out waiting for this member to become the sequencer", "to", FormatID(to))
+		p.cfg.Logger.Warn("this member did not become the sequencer in time; "+
+			"transferring leadership of the core group", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}
 }

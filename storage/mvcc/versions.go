@@ -124,7 +124,7 @@ func (s *Store) eachRow(
 // deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: look for pending bulk deletes again after FinishDeletes. A raft snapshot may have brought them back.
+		// NB: check again after FinishDeletes. A raft snapshot can make a finished bulk delete pending again.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

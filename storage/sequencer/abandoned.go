@@ -288,7 +288,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	case applied.Epoch <= w.epoch: // No conflict: only a later sequencer could have reused w's revisions.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// No conflict: w is a multi-group write, and this group may have applied its part of w.
+		// This group has completed multi-group changes up to w or beyond. So it may have applied its part of w, and
+		// proves nothing against w.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
 		// This group has reached the first revision of its part of w, but has not applied that part. A group applies

@@ -221,8 +221,7 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// The claim's old size can be restored only while the volume is still smaller than that. For example, a claim that
-	// was raised from 20Gi to 50Gi can go back if the volume has 10Gi, but not if it has 20Gi.
+	// Kubernetes lets a claim's requested size be lowered only to a value above the volume's current capacity.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -71,7 +71,7 @@ func matchesAny(patterns []string, name string) bool {
 // hasToolAnnotation reports whether the field manager o owns an annotation that identifies o as kubectl or Helm (see
 // [toolAnnotations]).
 //
-// REQUIRES: o comes from ownersOf, and was not narrowed to one field by owners.at or owners.field.
+// REQUIRES: o describes the whole object, as the results of ownersOf do.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.subfields.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
