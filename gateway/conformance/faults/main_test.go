@@ -145,8 +145,9 @@ func trial(t *testing.T, p *server.Binary, f *fault, seed uint64) {
 	}
 	if r.violations = n; n > 0 || err != nil {
 		t.Errorf("%d violations. To repeat the load, though not its timing, run\n"+
-			"%s=%s go test ./gateway/conformance/faults -run '%s' -count=1 -v -timeout 1h -seed=%d -duration=%v -members=%d",
-			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag)
+			"%s=%s go test ./gateway/conformance/faults -run '%s' -count=1 -v -timeout 1h -seed=%d -duration=%v -members=%d "+
+			"-short-logs=%t -clocks=%t",
+			n, server.TargetVariable, p.Target, t.Name(), seed, *durationFlag, *membersFlag, *shortFlag, *clocksFlag)
 	}
 	for _, text := range slices.Sorted(maps.Keys(s.recorder.failures)) {
 		t.Logf("%6d requests: %s", s.recorder.failures[text], text)
