@@ -7,7 +7,7 @@
 #   benchmarks/run.sh                       quick: under five minutes
 #   benchmarks/run.sh full -save            keep the results in benchmarks/results
 #   benchmarks/run.sh quick -loads put1k -shapes 8/64 -turns 5
-#   benchmarks/run.sh all                   every mode, one after the other, kept; then the goals
+#   benchmarks/run.sh all                   all modes but quick and compare; keeps the results, and checks the goals
 #   benchmarks/run.sh goals                 the goals, compared with the latest saved results
 #   benchmarks/run.sh page                  plots of all saved results, benchmarks/results/index.html
 #   benchmarks/run.sh -help                 all modes and flags
@@ -71,7 +71,7 @@ main() {
 	exec "$root/bin/benchmarks" "$mode" "-commit=$commit" "${args[@]}"
 }
 
-# all runs every mode with sizes that together take some 90 minutes, keeps what they
+# all runs its modes with sizes that together take some 90 minutes, keeps what they
 # say, and tells at the end which goals were met. One that fails does not keep the
 # others from running.
 all() {

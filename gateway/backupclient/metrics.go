@@ -45,7 +45,8 @@ func newMetrics(f *Follower) *metrics {
 		revision: auto.NewGauge(prometheus.GaugeOpts{Name: "pebbledash_backup_revision", Help: "Newest revision that can be restored."}),
 		gaps: auto.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_backup_gaps_total", Help: "Number of gaps in the backed-up changes. A gap occurs when " +
-				"changes are compacted before they are backed up, or when the cluster is restored or replaced.",
+				"changes are compacted before they are backed up, when the cluster is restored or replaced, or " +
+				"when all backups of the current line are removed.",
 		}),
 		failures: auto.NewCounterVec(prometheus.CounterOpts{Name: "pebbledash_backup_failures_total", Help: "Failed " +
 			"attempts to store changes, take a backup, or prune the repository, by task."}, []string{"task"}),

@@ -202,8 +202,9 @@ func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 func newBackupPrune(environ []string) *cobra.Command {
 	cmd := newSubcommand("prune", "Delete old backups and changes from a repository")
 	cmd.Long = `Deletes the backups that no --keep flag selects. It also deletes the files and changes that no
-remaining backup needs. The newest backup is always kept. --keep-hourly, --keep-daily and
---keep-weekly count only the hours, days and weeks that have a backup.`
+remaining backup needs. It always keeps the newest backup, and the one that "restore latest" would
+use. --keep-hourly, --keep-daily and --keep-weekly count only the hours, days and weeks that have a
+backup.`
 	cmd.Args = noArguments
 	where := addRepositoryFlags(cmd, environ)
 	var retention backup.Retention
