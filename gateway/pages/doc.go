@@ -2,7 +2,7 @@
 // /debug/vars and /debug/pprof. docs/http.md lists all pages.
 //
 // Package gateway creates one [Mux] for the client ports and another for the metrics listeners. More pages come from
-// gateway/health, gateway/jsonapi and gateway/serving.
+// gateway/admission, gateway/health, gateway/jsonapi and gateway/serving.
 //
 // Add all pages first. After that, a Mux may serve requests concurrently.
 package pages

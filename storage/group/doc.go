@@ -61,7 +61,7 @@
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //
-// If there are other voters, the loop never waits for a disk. The log writer and the applier do.
+// If there are other voters, the loop never waits for a disk write. The log writer and the applier do.
 //
 // All methods of a Group may be called concurrently, but Start must be called once, and before
 // Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that
