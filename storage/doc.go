@@ -3,7 +3,8 @@
 //
 //  1. Every change has a revision. Each request that changes keys gets a revision of its own. Revisions
 //     increase across all groups. Unless a member fails, each revision is the previous one plus one. A store
-//     that was never written is at revision 1. [revline, sequencer, group]
+//     that was never written is at revision 1. A migration keeps the source cluster's revisions, so it can skip
+//     some. [revline, sequencer, group]
 //  2. A request that changes nothing takes no revision. A change to records, leases or members takes a
 //     revision only if it deletes keys. [evaluate]
 //  3. A request makes either all of its changes, at one revision, or none of them. This holds for any number

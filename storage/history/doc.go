@@ -51,8 +51,9 @@
 //     it. The exception is a version that the history fails to store. If revision 9 overwrote that version,
 //     Store.Covered then omits revision 9.
 //  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
-//     history or in the state.
-//  3. If scrubs pass the same version to the history twice, the same row is written both times.
+//     history or in the state, unless Store.Covered omits the revision that replaced it.
+//  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
+//     it twice.
 //  4. Only scrubs wait for the history, and only while the history writes or trims.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.

@@ -9,6 +9,7 @@
 //
 //  1. An upload holds one part in memory. The bucket checks the MD5 of each part.
 //  2. Every request is retried with a backoff, and has a time limit. The exception is the lookup of the bucket's
-//     region: it is retried at once, and only after a broken connection. An interrupted download is resumed.
+//     region: it is retried at once after a broken connection, and not at all after other network errors. An
+//     interrupted download is resumed.
 //  3. Errors and names contain no credentials.
 package s3
