@@ -1,5 +1,5 @@
-// Package conformance checks from outside that Pebbledash behaves like etcd 3.7.4. Every test runs a
-// server process and talks to its client port.
+// Package conformance checks from outside that Pebbledash behaves like etcd 3.7.4. The tests run a
+// server process and talk to its client port.
 //
 //	client_*_test.go   the etcd API itself, written like a specification: a
 //	                   request, and what etcd answers

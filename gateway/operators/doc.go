@@ -1,6 +1,6 @@
 // Package operators serves a Kubernetes-style API for the operators of the store. With it, kubectl lists, watches and
-// explains the cluster's members, its raft groups, the stored resources, and the versions of their objects. The package
-// is built on k8s.io/apiserver.
+// explains the cluster's members, its raft groups, and the stored resources. It also lists the versions of their
+// objects. The package is built on k8s.io/apiserver.
 //
 // # Files
 //

@@ -48,8 +48,8 @@
 //  6. The client gets a short time to read GOAWAY before the connection is closed. Closing a socket with unread
 //     input discards the output too.
 //  7. Draining a connection takes three steps (closing.go), so that no call is lost.
-//  8. The connection's window is reopened as soon as data arrives. A stream's window is reopened when its
-//     handler has consumed the data.
+//  8. The connection's window is reopened as data arrives, in steps of 1 MiB. A streaming call's window is reopened
+//     when its handler has consumed the data.
 //  9. The server ignores a reset of a stream that was never opened, although RFC 9113 makes it an error. gRPC's
 //     C core sends such a reset for a call that is canceled before it is sent.
 //  10. A header list must not exceed the client's SETTINGS_MAX_HEADER_LIST_SIZE. The server truncates a status
@@ -69,11 +69,12 @@
 //     read-only calls. If such an answer finds its budget full, it is dropped, and the call runs again later. The
 //     third budget is for all other answers. If it is full, new calls wait, but running calls still add their answers.
 //     From 256 MiB on, an error replaces each large answer. Streams have no budget, and queue one message each. When
-//     all streams together queue more than 64 MiB, the stalled streams are reset.
+//     the stalled streams together queue more than 64 MiB, they are reset. Each counts for at most 8 MiB.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
 //  6. Frames that make no progress: 1,000 in a row within a minute. A frame that cancels a call does not count.
+//     Neither do window updates, pings and acknowledgements.
 //     The server tolerates at most two early pings. A ping is early if it follows the previous ping within
 //     Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
@@ -98,7 +99,7 @@
 //     If another call waits for the same budget and the stream's window is closed, the short timeout applies
 //     instead. TestStalledAnswers.
 //  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes
-//     them. If the client never reads, the stream normally stays open and blocks nothing else. But if all
+//     them. If the client never reads, the stream normally stays open and blocks nothing else. But if the stalled
 //     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
 //     TestHTTP.
 //  5. LongMessage.Wait blocks as in wait 4, but a unary call is reset after the long timeout in any case.

@@ -8,7 +8,8 @@
 //     opened read-only, on a file system that refuses writes.
 //  2. The directory is locked while it is open. No member can start in it, and Open refuses the
 //     directory of a running member.
-//  3. Memory holds only a few rows, and the part of the logs that has not been flushed to tables.
+//  3. Memory holds only a few rows, the block caches, the location of each raft log entry, and the
+//     part of the write-ahead logs that has not been flushed to tables.
 //     [Dir.History] also holds up to Config.HistoryBytes of values.
 //
 // The package shows the state as a starting member finds it, before it applies the log. After a

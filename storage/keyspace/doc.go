@@ -16,8 +16,8 @@
 //  1. The result of a read does not depend on which groups own its keys. A single store with the rows
 //     of all groups would give the same result.
 //  2. A compaction takes effect in all groups at once: after any caller has seen that a revision is
-//     compacted, no group accepts a read at it. To ensure this, every read first checks Space.Compacted,
-//     which is raised before any store is compacted.
+//     compacted, no group accepts a read at it. To ensure this, every read at a revision checks
+//     Space.Compacted, which is raised before any store is compacted.
 //  3. An accepted read finds every row that it needs, because the store checks the compacted revision
 //     again after it has opened its read view.
 //

@@ -9,7 +9,7 @@
 //	state, err := srv.Stop()                 // SIGTERM
 //
 // Both programs take etcd's flags and log "ready to serve client requests". Start waits for that line, so
-// nothing here polls or sleeps. The log goes to a file.
+// it neither polls nor sleeps. The log goes to a file.
 //
 // # Files
 //
