@@ -7,5 +7,5 @@
 // Tests run in several processes at once. A server may begin to listen long after its port was chosen, or may
 // be down for a while, so another process could mistake the port for a free one. To prevent this, each process
 // reserves a block of ports by listening on the block's first port. A process hands out a port a second time
-// only when it has no unused ports left.
+// only when it has no unused ports left and finds no free block.
 package ports

@@ -27,7 +27,7 @@
 //
 //  1. Nothing is removed from its history. A compaction only raises the revision below which reads
 //     are refused.
-//  2. A request either changes nothing, or makes one new revision.
+//  2. A request either changes no key, or makes one new revision.
 //
 // Only a Recorder may be used concurrently.
 package sim

@@ -30,8 +30,9 @@
 //     revision on.
 //  2. If a file is restored and a new file is written from the result, both files have the same rows in the
 //     buckets "key" and "lease".
-//  3. Writing and reading need memory only for a few pages and for the IDs of the leases. ReadStatus is an
-//     exception: it holds all live keys.
+//  3. Writing and reading need memory only for a few pages, for the leases and for the small buckets. Writing also
+//     holds two batches of versions (storage/mvcc/view_readahead.go). ReadStatus and File.HashKV are
+//     exceptions: they hold all live keys.
 //
 // A restore ignores the list of cluster members in a file.
 //

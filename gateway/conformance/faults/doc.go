@@ -11,7 +11,7 @@
 //	session_test.go     one run of a cluster under load and under one kind of fault
 //	cluster_test.go     members: start, kill, pause, replace
 //	network_test.go     a namespace for each member, and links that can be cut one way
-//	namespace_test.go   creates the network namespaces
+//	namespace_test.go   runs a function in a network namespace
 //	disk_test.go        disks that are slow, hang, or are full
 //	clocks_test.go      members whose clocks are skewed
 //	harness_test.go     tests of the network and the disks
@@ -77,5 +77,5 @@
 // These three faults also test that an idle member saves its commit index. A busy member saves it with each new entry
 // anyway, so the faults pause the load during most membership changes. Such a session passes only if it has exercised
 // the critical case: at least one member was killed while the last membership change was in its log, but not yet in its
-// state on disk.
+// state on disk. This condition does not apply to etcd, or with -short-logs.
 package faults
