@@ -20,16 +20,16 @@
 //
 // # Seats and queues
 //
-// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return. The
-// estimate comes from earlier lists of the same kind.
+// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return, up to
+// a quarter of its class's seats. The estimate comes from earlier lists of the same kind.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
 // own queues. Queues are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many
 // requests".
 //
-// While seats are free and nobody waits, a request needs only one atomic operation. Otherwise it waits in the queues
-// with a [Ticket], which does not need a goroutine.
+// While seats are free and nobody waits, a request takes its seats with one atomic operation for each limit. Otherwise
+// it waits in the queues with a [Ticket], which does not need a goroutine.
 //
 // # Classes
 //
@@ -37,7 +37,7 @@
 // available when its owner needs it.
 //
 //	exempt     health checks, status, members, lease revokes  no limit
-//	leases     node leases and kube-apiserver's leases        1/4 of Config.MaxMutatingInflight
+//	leases     Lease objects and kube-apiserver's leases      1/4 of Config.MaxMutatingInflight
 //	mutating   all other requests that may change keys        3/4 of Config.MaxMutatingInflight
 //	lists      ranges of more than one key                    1/2 of Config.MaxInflight
 //	readonly   reads of one key, lease queries, hashes        1/2 of Config.MaxInflight
@@ -74,7 +74,7 @@
 //  1. A gate never has more seats in use than its limit.
 //  2. A request can overtake another that waits at the same gate only if the fair queues choose it first.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
-//  4. A request that does not have to wait takes no lock and allocates nothing. The exception is the first
+//  4. A request that does not have to wait is admitted without a lock or an allocation. The exception is the first
 //     request for each resource.
 //
 // All methods of a Limiter may be called concurrently. A Visit belongs to one goroutine at a time.

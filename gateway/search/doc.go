@@ -1,6 +1,6 @@
 // Package search finds current objects by kind, namespace, name, labels and text. It serves the console, the
 // operators' API and "pebbledash find". There is no index: a search reads the keys in order, and reads a value
-// only if the key alone does not decide the match.
+// only if the key alone does not decide the match, or if the response lists the object.
 //
 // # Queries
 //
@@ -19,7 +19,8 @@
 //
 //  1. A key must pass the caller's filter before its value is read. Keys that the filter hides do not affect
 //     results, counts or errors.
-//  2. Text is never matched against the value of a Secret, and no part of that value is returned.
+//  2. Text is never matched against the value of a Secret, and no part of that value is returned except
+//     the creation time.
 //  3. A search waits at most maxWait, and runs at most maxDuration. Its memory does not grow with the store.
 //  4. Searches use at most half of the processors (one, if there is only one). They yield to other requests.
 //

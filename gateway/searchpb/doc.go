@@ -1,5 +1,5 @@
 // Package searchpb has the messages and the service of "pebbledash find". gateway/protogen generates
-// all other files from search.proto.
+// the .pb.go files from search.proto.
 package searchpb
 
 //go:generate go run -C ../protogen .

@@ -23,7 +23,8 @@
 //   - idle: the watcher has received everything in its span's log.
 //   - queued: the span's log has events that the watcher has not received yet.
 //   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
-//     dropped events that it had not read, or if the window dropped events before the hub read them.
+//     dropped events that it had not read, if the window dropped events before the hub read them,
+//     or if a bulk delete overlaps its span.
 //     The watcher reads from the window, a buffer or the store until it has caught up with the hub
 //     (Hub.appended), and then joins its span.
 //
@@ -69,8 +70,8 @@
 //     nor behind, it has received everything up to the loaded revision.
 //  5. Next returns a progress notification with revision R only after it has delivered all events at or
 //     below R to the watchers concerned. R is at least as high as every revision that the stream has shown.
-//  6. Publish waits only for short look-ups in the window or in a buffer, and for updates of
-//     objects.
+//  6. Publish waits only for short look-ups in the window or in a buffer, for updates of
+//     objects, and for [Hub.Sweep].
 //  7. A buffer holds every event of its resource with a revision above eventBuffer.start, up to
 //     window.published, in order. An event is in its buffer before it is published. A resource's
 //     cached objects are read from the store once, and then updated from its buffer. The buffer numbers

@@ -10,10 +10,10 @@
 // in a system call, so that the Ps are never all idle.
 //
 // The held P does not delay the garbage collector, but it cannot run other goroutines. So when the load grows,
-// KeepAwake releases the P within a quarter of a second.
+// KeepAwake releases the P within half a second.
 //
-// BenchmarkSyscall measures the CPU time saved. A change in the Go runtime could end this saving, but would not affect
-// correctness.
+// BenchmarkSyscall counts the context switches saved. A change in the Go runtime could end this saving, but would not
+// affect correctness.
 //
 // cmd/pebbledash/app runs KeepAwake. Package nonblock avoids waking the monitor for reads and writes of sockets.
 package sysmon

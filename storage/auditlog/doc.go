@@ -10,11 +10,12 @@
 //
 //	key                                                               value
 //	'c' member (8)                                                    cursor (8): the last entry copied from its outbox
-//	'f' 0 (8)                                                         minute (8): earlier requests were deleted for lack of room
+//	'f' 0 (8)                                                         minute (8): older requests were deleted for space
 //	'o' sequence (8)                                                  requests as JSON, one per line
 //	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
 //
 // In this table:
+//   - Each key is followed by a zero byte (engine.AppendPrefix), which is not shown.
 //   - "(8)" is a length in bytes, and "0" is a zero byte, or eight of them in the 'f' row.
 //   - "resource" is the common prefix of a resource's keys, and "name" is the rest of a key.
 //   - "end" is the request's end time in Unix milliseconds, and "minute" is that time in minutes.

@@ -2,6 +2,6 @@
 // helpers for the backup tests of the packages kube and operations.
 //
 // The S3 server is SeaweedFS, on loopback. The tests use the program weed from PATH, or the copy that install.sh puts
-// into the cache. Tests that need SeaweedFS are skipped if it is missing. Every command gets credentials and an
-// endpoint, so none contacts Amazon or a metadata service.
+// into the cache. Tests that need SeaweedFS are skipped if it is missing. Every command gets a local endpoint,
+// and the metadata service is disabled or faked. So no command contacts Amazon.
 package backups
