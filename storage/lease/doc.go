@@ -15,8 +15,7 @@
 //     any changes of leader. A new primary gives every lease the time left at its last checkpoint,
 //     or else its full TTL. It adds a grace period, which is the argument of Promote.
 //  2. Once [Lessor.Expired] has returned a lease, its revocation may be in the log, so renewals wait for the
-//     outcome. The lease becomes renewable again only when all countdowns restart: at Promote, or when expiry
-//     resumes after [Lessor.Pause].
+//     outcome. The lease becomes renewable again only at Promote, when no earlier revocation can commit.
 //  3. A checkpoint cannot undo a later renewal. If "10 s left" stayed stored after a renewal, the next primary
 //     would cut the lease short. So [Lessor.Renew] waits for any checkpoint in flight, and then has its caller
 //     clear the stored time.

@@ -224,11 +224,16 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
-	le.promoteLocked(extension)
+	if le.primary {
+		le.stopLocked()
+	}
+	le.primary = true
+	le.restartLocked(extension)
 }
 
 // Pause suspends the expiry of all leases (on=true), or resumes it (on=false). Any member may call Pause. When expiry
-// resumes, the primary (the core group's leader) restarts the countdown of every lease, as [Lessor.Promote] does.
+// resumes, the primary (the core group's leader) restarts the countdowns, as [Lessor.Promote] does. A lease that
+// [Lessor.Expired] has already returned stays expired.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -236,22 +241,28 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 		return
 	}
 	le.paused = on
-	// Restart the countdowns when expiry resumes, not when it is suspended. At suspension, the revocation of a lease
-	// may still be in flight. Restarting that lease's countdown would let a client renew the lease successfully, and
-	// then lose it anyway.
 	if le.primary && !on {
-		le.promoteLocked(extension)
+		le.restartLocked(extension)
 	}
 }
 
-func (le *Lessor) promoteLocked(extension time.Duration) {
-	if le.primary {
-		le.stopLocked()
-	}
-	le.primary = true
+// restartLocked restarts the countdown of every lease that is not being revoked, and plans the checkpoints anew.
+//
+// A revocation or checkpoint that this member has proposed may still commit. So restartLocked keeps the flags that make
+// renewals wait for the outcome.
+func (le *Lessor) restartLocked(extension time.Duration) {
 	now := le.now()
-
-	all := le.entriesLocked(func(l *lease) time.Duration { return after(now, seconds(l.effectiveTTL()), extension) })
+	all := make([]entry, 0, len(le.leases))
+	var retries []*lease // leases whose revocation has failed
+	for id, l := range le.leases {
+		if !l.revoking {
+			all = append(all, entry{after(now, seconds(l.effectiveTTL()), extension), id, l})
+		} else if l.pos[byExpiry] >= 0 {
+			retries = append(retries, l)
+		}
+		l.pos[byExpiry], l.pos[byCheckpoint] = -1, -1
+	}
+	le.queues[byCheckpoint].items = nil
 	sortEntries(all)
 	// A sorted slice is a valid heap.
 	items := make([]*lease, len(all))
@@ -267,9 +278,12 @@ func (le *Lessor) promoteLocked(extension time.Duration) {
 
 	planned := 0
 	for _, l := range items {
-		if le.planCheckpointLocked(l, after(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
+		if !l.checkpointing && le.planCheckpointLocked(l, after(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
 			planned++
 		}
+	}
+	for _, l := range retries {
+		le.queues[byExpiry].set(l, now)
 	}
 	le.kickLocked()
 }

@@ -57,3 +57,53 @@ func TestPauseDuringRevocation(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, left)
 }
+
+// A revocation that began before a pause may still commit after it. So the end of the pause does not revive the lease.
+func TestResumeDuringRevocation(t *testing.T) {
+	clk := clock.NewManual(time.Unix(0, 0))
+	le := New(Config{Clock: clk})
+	le.Promote(0)
+	le.Granted(1, 10)
+	le.Granted(2, 11)
+	clk.Advance(time.Minute)
+	require.Equal(t, []int64{1, 2}, le.Expired(2))
+	le.Pause(true, 0)
+	le.RevokeFailed(2)
+	le.Pause(false, 0)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for id := range int64(2) {
+		_, _, err := le.Renew(ctx, id+1)
+		require.ErrorIs(t, err, context.Canceled, "the renewal of lease %d must wait for the revocation", id+1)
+	}
+	require.Equal(t, []int64{2}, le.Expired(2), "only the failed revocation is repeated")
+	le.RevokeFailed(1)
+	clk.Advance(defaultRetryInterval)
+	require.Equal(t, []int64{1}, le.Expired(2))
+}
+
+// A checkpoint that began before a pause may still commit after it. A later renewal must clear that checkpoint.
+func TestResumeDuringCheckpoint(t *testing.T) {
+	clk := clock.NewManual(time.Unix(0, 0))
+	le := New(Config{Clock: clk})
+	le.Promote(0)
+	le.Granted(1, 1000)
+	clk.Advance(defaultCheckpointInterval + checkpointGrain)
+	due := le.DueCheckpoints(1)
+	require.Len(t, due, 1)
+	le.Pause(true, 0)
+	le.Pause(false, 0)
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _, err := le.Renew(ctx, 1)
+	require.ErrorIs(t, err, context.Canceled, "the renewal must wait for the checkpoint")
+
+	le.CheckpointDone(due, context.DeadlineExceeded)
+	le.Pause(true, 0)
+	le.Pause(false, 0)
+	_, reset, err := le.Renew(ctx, 1)
+	require.NoError(t, err)
+	require.True(t, reset, "a checkpoint with an unknown outcome must be cleared")
+}
