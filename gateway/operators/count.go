@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// After each count, the counter pauses for restFactor times as long as the count took. The pause is at least
-	// minRest.
+	// After each count, the counter pauses for restFactor times as long as the count took. After a successful count,
+	// the pause is at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -47,6 +47,7 @@ type counter struct {
 	// mu guards the fields below, and is held during a count.
 	mu    sync.Mutex
 	last  []object
+	err   error     // the error of the last count
 	again time.Time // the earliest time of the next count
 }
 
@@ -58,7 +59,7 @@ type tally struct {
 }
 
 // load counts the keys in the store, and returns a StoredResource for each resource. If the last count was recent (see
-// counter.again), load returns the results of that count instead.
+// counter.again), load returns the results or the error of that count instead.
 //
 // A count continues even if the request is canceled. Otherwise a count that takes longer than the clients' timeout
 // would start over forever.
@@ -67,14 +68,16 @@ func (c *counter) load(context.Context) ([]object, error) {
 	defer c.mu.Unlock()
 	began := c.clock.Now()
 	if began.Before(c.again) {
-		return copies(c.last), nil
+		return copies(c.last), c.err
 	}
 	tallies, err := c.count(c.lifetime)
+	now := c.clock.Now()
+	c.last, c.err = nil, err
 	if err != nil {
+		// minRest does not apply, so that a count that fails at once can be retried at once.
+		c.again = now.Add(restFactor * now.Sub(began))
 		return nil, err
 	}
-	now := c.clock.Now()
-	c.last = nil
 	all := map[string]shares{}
 	for path, t := range tallies {
 		r := &v1alpha1.StoredResource{Status: t.status}

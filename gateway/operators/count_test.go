@@ -2,6 +2,7 @@ package operators
 
 import (
 	"context"
+	"io"
 	"testing"
 	"time"
 
@@ -20,6 +21,8 @@ type storedVersions struct {
 	compacted int64
 	// counts records how many times EachVersion was called.
 	counts int
+	// atEnd, if set, returns the result of a scan that has visited all versions.
+	atEnd func() error
 }
 
 func (s *storedVersions) Compacted() int64 { return s.compacted }
@@ -37,6 +40,9 @@ func (s *storedVersions) EachVersion(ctx context.Context, fn func(*mvcc.Version)
 		}
 		clear(v.Key)
 		clear(v.Value)
+	}
+	if s.atEnd != nil {
+		return s.atEnd()
 	}
 	return nil
 }
@@ -88,4 +94,27 @@ func TestCountOutlivesItsCaller(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, all, 1)
 	require.Equal(t, 1, source.counts)
+}
+
+// A failed count is followed by a pause too. Otherwise one damaged row would make every request scan the store.
+func TestFailedCountRests(t *testing.T) {
+	clk := clock.NewManual(time.Unix(1, 0))
+	source := &storedVersions{atEnd: func() error {
+		clk.Advance(time.Second)
+		return io.ErrUnexpectedEOF
+	}}
+	c := &counter{lifetime: t.Context(), source: source, routes: route.CoreOnly(), prefix: "/registry", clock: clk}
+	for range 2 {
+		_, err := c.load(t.Context())
+		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+	}
+	require.Equal(t, 1, source.counts)
+
+	source.atEnd = nil
+	clk.Advance(restFactor * time.Second)
+	for range 2 {
+		_, err := c.load(t.Context())
+		require.NoError(t, err)
+	}
+	require.Equal(t, 2, source.counts)
 }
