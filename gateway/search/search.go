@@ -61,7 +61,10 @@ type Searcher struct {
 
 // New returns a Searcher. prefix is kube-apiserver's --etcd-prefix.
 func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
-	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, min(max(1, runtime.GOMAXPROCS(0)/2), maxSearches))}
+	// GOMAXPROCS reflects a CPU quota, but on a small machine it exceeds the number of processors.
+	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
+	slots := min(max(1, processors/2), maxSearches)
+	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, slots)}
 }
 
 // withSlot waits until the limit on concurrent searches allows another one, and then calls fn with a context that ends

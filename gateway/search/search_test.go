@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	goruntime "runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -196,6 +197,12 @@ func TestSearchIsBounded(t *testing.T) {
 	require.True(t, found.More)
 	require.Less(t, proto.Size(found), 3<<20)
 	require.Empty(t, found.Namespaces, "there are too many to count")
+}
+
+// A member doubles GOMAXPROCS on a small machine. That must not raise the limit on concurrent searches.
+func TestSearchesLeaveHalfOfTheProcessors(t *testing.T) {
+	defer goruntime.GOMAXPROCS(goruntime.GOMAXPROCS(2 * goruntime.NumCPU()))
+	require.LessOrEqual(t, cap(New(nil, "/registry", clock.Real{}).running), max(1, goruntime.NumCPU()/2))
 }
 
 func TestSearchesTakeTurns(t *testing.T) {
