@@ -130,7 +130,9 @@ func sampleValues(t *testing.T, typ, parent reflect.Type) map[string]reflect.Val
 		v.SetBool(true)
 	case reflect.String:
 		v.SetString("x")
-	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
+	case reflect.Int8: // An enumeration has no negative values.
+		v.SetInt(1)
+	case reflect.Int16, reflect.Int32, reflect.Int64:
 		v.SetInt(1)
 		negative := reflect.New(typ).Elem()
 		negative.SetInt(-5)
@@ -227,6 +229,9 @@ func TestDepthIsBounded(t *testing.T) {
 
 func TestUnknownIsRefused(t *testing.T) {
 	put := codec.AppendOp(nil, &evaluate.Put{Key: []byte("k")})
+	compare := func(c evaluate.Compare) []byte {
+		return codec.AppendOp(nil, &evaluate.Txn{Compare: []evaluate.Compare{c}})
+	}
 	for name, b := range map[string][]byte{
 		"nothing":               {},
 		"version":               append([]byte{2}, put[1:]...),
@@ -237,6 +242,10 @@ func TestUnknownIsRefused(t *testing.T) {
 		"a count past the end":  {1, 4, 0xff, 0xff, 0xff, 0xff, 0x0f},
 		"a number past 64 bits": {1, 5, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
 		"a grant in a txn":      {1, 4, 0, 1, 6, 1, 1, 1, 0},
+		"sort target":           codec.AppendOp(nil, &evaluate.Range{SortTarget: evaluate.SortByValue + 1}),
+		"sort order":            codec.AppendOp(nil, &evaluate.Range{SortOrder: -1}),
+		"compare target":        compare(evaluate.Compare{Target: evaluate.CompareLease + 1}),
+		"compare result":        compare(evaluate.Compare{Result: evaluate.CompareNotEqual + 1}),
 	} {
 		_, err := codec.DecodeOp(b)
 		require.ErrorIs(t, err, codec.ErrMalformed, name)

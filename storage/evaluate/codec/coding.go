@@ -101,6 +101,15 @@ func (d *decoder) byte() byte {
 	return v
 }
 
+// enum reads a value of an enumeration that is numbered from 0 to last. It fails for any other value.
+func enum[T ~int8](d *decoder, last T, name string) T {
+	v := T(d.byte())
+	if v < 0 || v > last {
+		d.fail("unknown " + name)
+	}
+	return v
+}
+
 // flags reads a byte of flags. It fails if a bit outside mask is set.
 func (d *decoder) flags(mask byte) byte {
 	v := d.byte()

@@ -245,7 +245,8 @@ func (d *decoder) rangeOp() *evaluate.Range {
 		op.Revision = d.int()
 	}
 	if flags&rangeSort != 0 {
-		op.SortTarget, op.SortOrder = evaluate.SortTarget(d.byte()), evaluate.SortOrder(d.byte())
+		op.SortTarget = enum(d, evaluate.SortByValue, "sort target")
+		op.SortOrder = enum(d, evaluate.SortDescend, "sort order")
 	}
 	if flags&rangeBounds != 0 {
 		op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = d.int(), d.int(), d.int(), d.int()
@@ -266,8 +267,8 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 		}
 		op.Compare = grow(op.Compare, n)
 		op.Compare = append(op.Compare, evaluate.Compare{
-			Target: evaluate.CompareTarget(d.byte()),
-			Result: evaluate.CompareResult(d.byte()),
+			Target: enum(d, evaluate.CompareLease, "compare target"),
+			Result: enum(d, evaluate.CompareNotEqual, "compare result"),
 			Key:    d.bytes(),
 			End:    d.bytes(),
 			Number: d.int(),

@@ -108,7 +108,7 @@ func (m maker) branchOp(depth int) evaluate.Op {
 			op.Limit, op.Revision = m.int(), m.int()
 		}
 		if m.bool() {
-			op.SortTarget, op.SortOrder = evaluate.SortTarget(m.Uint32()), evaluate.SortOrder(m.Uint32())
+			op.SortTarget, op.SortOrder = evaluate.SortTarget(m.IntN(5)), evaluate.SortOrder(m.IntN(3))
 		}
 		if m.bool() {
 			op.MinMod, op.MaxMod, op.MinCreate, op.MaxCreate = m.int(), m.int(), m.int(), m.int()
@@ -120,7 +120,7 @@ func (m maker) branchOp(depth int) evaluate.Op {
 		op := new(evaluate.Txn)
 		for range m.IntN(4) {
 			op.Compare = append(op.Compare, evaluate.Compare{
-				Target: evaluate.CompareTarget(m.Uint32()), Result: evaluate.CompareResult(m.Uint32()),
+				Target: evaluate.CompareTarget(m.IntN(5)), Result: evaluate.CompareResult(m.IntN(4)),
 				Key: m.bytes(), End: m.bytes(), Number: m.int(), Value: m.bytes(),
 			})
 		}
