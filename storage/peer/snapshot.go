@@ -26,6 +26,10 @@ const (
 	snapshotPart = 4
 )
 
+// maxPartsBytes limits the size of a chunk that arrives in parts. A chunk must be able to hold the largest value, and a
+// protobuf message limits that to 2 GiB.
+const maxPartsBytes = 4 << 30
+
 // SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,
 // or an error as described for Transport.Call.
 //
@@ -209,7 +213,7 @@ func (s *snapshotErrors) shouldLog(from uint64, err error, now time.Time) bool {
 }
 
 func (t *Transport) receiveSnapshot(st stream, from uint64) error {
-	in := snapshotReceiver{stream: st}
+	in := snapshotReceiver{stream: st, maxPartsBytes: maxPartsBytes}
 	header, err := in.receive(snapshotHeader)
 	if err != nil {
 		return err
@@ -220,6 +224,8 @@ func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
 	stream stream
+	// maxPartsBytes limits the total size of one chunk's snapshotPart messages.
+	maxPartsBytes int64
 	// err is the first error that snapshotReceiver.next returned. All later calls return it too.
 	err error
 }
@@ -233,6 +239,8 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 		kind, b, err := s.receiveAny()
 		switch {
 		case err != nil:
+		case kind == snapshotPart && int64(len(parts))+int64(len(b)) > s.maxPartsBytes:
+			err = fmt.Errorf("%w: a chunk of a snapshot exceeds the limit of %d bytes", ErrProtocol, s.maxPartsBytes)
 		case kind == snapshotPart:
 			parts = append(parts, b...)
 			continue
