@@ -14,7 +14,8 @@
 //     data ([Caller.Recheck]). So they never send data that was written after the revocation.
 //  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
 //     not end watches either.
-//  3. If users and roles cannot be read, every request is refused.
+//  3. If users and roles cannot be read, no caller has any permission. Requests that need only an identity
+//     ([Authenticated]), such as the renewal of a lease, are still served.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
 //
 // All methods may be called concurrently.
