@@ -268,7 +268,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		{"no peer certificate", []string{"--peer-cert-file=/nonexistent/peer", "--peer-key-file=/nonexistent/key"}, "members: cannot load certificate /nonexistent/peer"},
 		{"no certificate", []string{"--cert-file=/nonexistent/cert", "--key-file=/nonexistent/key"}, "/nonexistent/cert"},
 		{"no log", []string{"--log-outputs=/nonexistent/log"}, "cannot open log"},
-		{"store", nil, "cannot start: user "},
+		{"store", nil, "cannot start: OS user "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := runner{

@@ -196,7 +196,7 @@ func testCredentials(t *testing.T, b *Bucket) {
 		{accepted, []string{noInstance, "AWS_CONTAINER_CREDENTIALS_FULL_URI=" + roles.URL + "/container"}},
 		{accepted, []string{"AWS_EC2_METADATA_SERVICE_ENDPOINT=" + roles.URL}},
 		{"signature", append(Env(), "AWS_SECRET_ACCESS_KEY=wrong-"+SecretKey)},
-		{"is malformed", []string{noInstance, "AWS_SHARED_CREDENTIALS_FILE=" + file("bad", "[default]\n"+SecretKey)}},
+		{"check the file's syntax", []string{noInstance, "AWS_SHARED_CREDENTIALS_FILE=" + file("bad", "[default]\n"+SecretKey)}},
 		{"found no S3 credentials", []string{noInstance}},
 	} {
 		cmd := r.Command(t.Context(), "list")
