@@ -255,9 +255,14 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	all := make([]entry, 0, len(le.leases))
 	var retries []*lease // leases whose revocation has failed
 	for id, l := range le.leases {
+		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
+		if queued {
+			// Never shorten a countdown. The lease may just have been renewed, and still have its old checkpoint.
+			due = max(due, l.due[byExpiry])
+		}
 		if !l.revoking {
-			all = append(all, entry{after(now, seconds(l.effectiveTTL()), extension), id, l})
-		} else if l.pos[byExpiry] >= 0 {
+			all = append(all, entry{due, id, l})
+		} else if queued {
 			retries = append(retries, l)
 		}
 		l.pos[byExpiry], l.pos[byCheckpoint] = -1, -1

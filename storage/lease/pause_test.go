@@ -107,3 +107,23 @@ func TestResumeDuringCheckpoint(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, reset, "a checkpoint with an unknown outcome must be cleared")
 }
+
+// A renewal clears the lease's checkpoint through the log. If the pause ends first, the old checkpoint must not
+// shorten the renewed lease.
+func TestResumeDuringRenewal(t *testing.T) {
+	clk := clock.NewManual(time.Unix(0, 0))
+	le := New(Config{Clock: clk})
+	le.Load(1, 600, 10)
+	le.Promote(0)
+	le.Pause(true, 0)
+	_, reset, err := le.Renew(t.Context(), 1)
+	require.NoError(t, err)
+	require.True(t, reset)
+	le.Pause(false, 0)
+	le.Checkpointed(1, 0)
+
+	clk.Advance(599 * time.Second)
+	require.Empty(t, le.Expired(1))
+	clk.Advance(time.Second)
+	require.Equal(t, []int64{1}, le.Expired(1))
+}
