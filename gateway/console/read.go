@@ -13,7 +13,8 @@ import (
 )
 
 // The console's pages read keys in only three ways: through the functions in this file, through Config.History,
-// and through Config.Find. Each way checks the caller's permissions.
+// and through Config.Find. Each way checks the caller's permissions. (loadPrevious reads only a key that has passed
+// such a check.)
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {
