@@ -81,6 +81,7 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 }
 
 // Recheck repeats a permission check if this member's users or roles have changed since the caller was identified.
+// It also repeats the check if they cannot be read. The caller then has no permissions.
 //
 // If a request waits after its first check, it must call Recheck before it sends data. Otherwise it could send data
 // that was written after the permission was revoked.
@@ -91,7 +92,7 @@ func (c Caller) Recheck(may Rule) error {
 		return nil
 	}
 	st := c.authority.Current()
-	if st.Version() <= c.State.Version() {
+	if !mayBeNewer(st, c.State) {
 		return nil
 	}
 	if !c.State.Enabled() {
@@ -109,8 +110,15 @@ func (c Caller) Recheck(may Rule) error {
 }
 
 // PredatesUsers reports whether this member had no users or roles when the caller was identified, but has some now.
+// Users and roles that cannot be read count as existing.
 func (a *Authority) PredatesUsers(by Caller) bool {
-	return by.State.Version() == 0 && a.Current().Version() > 0
+	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
+}
+
+// mayBeNewer reports whether the auth table might have changed between the states old and current.
+func mayBeNewer(current, old *auth.State) bool {
+	// A failed read of the table returns version 0, whatever the real version is.
+	return current.Version() > old.Version() || current.DeniesAll()
 }
 
 func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {

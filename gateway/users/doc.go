@@ -15,7 +15,8 @@
 //  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
 //     not end watches either.
 //  3. If users and roles cannot be read, no caller has any permission. Requests that need only an identity
-//     ([Authenticated]), such as Status and MemberList, are still served.
+//     ([Authenticated]), such as Status and MemberList, are still served. Running requests fail at their
+//     next [Caller.Recheck].
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
 //
 // All methods may be called concurrently.

@@ -78,6 +78,8 @@ type State struct {
 	secret   string
 	users    map[string]*account
 	roles    map[string]*Role
+	// deniesAll is set only by DenyAll.
+	deniesAll bool
 }
 
 // account is a user with the merged permissions of all its roles.
@@ -182,5 +184,9 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 
 // DenyAll returns a State that denies everything.
 func DenyAll(version int64) *State {
-	return &State{version: version, enabled: true, revision: firstRevision}
+	return &State{version: version, enabled: true, revision: firstRevision, deniesAll: true}
 }
+
+// DeniesAll reports whether st comes from [DenyAll]. Such a State stands in for a table that cannot be read, so its
+// version might be lower than the table's.
+func (st *State) DeniesAll() bool { return st.deniesAll }

@@ -1,0 +1,42 @@
+package users
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/auth"
+)
+
+// unreadableStore is a Store whose tables cannot be read.
+type unreadableStore struct{ Store }
+
+func (unreadableStore) Records(string) (int64, map[string][]byte, error) {
+	return 0, nil, errors.New("the disk has failed")
+}
+
+// If the users change during a request and cannot be read, the change might be a revocation. So the request ends.
+func TestRecheckWithUnreadableUsers(t *testing.T) {
+	a, store := newAuthority(t)
+	anonymous, err := a.Identify(t.Context())
+	require.NoError(t, err)
+	enable(t, a)
+	alice, err := a.Identify(logIn(t, a, "alice"))
+	require.NoError(t, err)
+	root, err := a.Identify(logIn(t, a, auth.Root))
+	require.NoError(t, err)
+	key := []byte("a")
+
+	a.cfg.Store = unreadableStore{store}
+	a.Invalidate()
+	require.ErrorIs(t, alice.RecheckRange(key, nil), auth.ErrPermissionDenied)
+	require.Error(t, root.Recheck(Admin))
+	require.ErrorIs(t, anonymous.RecheckRange(key, nil), auth.ErrUserEmpty)
+	require.ErrorIs(t, a.RecheckStream(t.Context(), anonymous, &pb.RangeRequest{Key: key}), auth.ErrUserEmpty)
+
+	a.cfg.Store = store
+	require.NoError(t, alice.RecheckRange(key, nil))
+	require.NoError(t, root.Recheck(Admin))
+}
