@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -43,6 +44,10 @@ type Config struct {
 type Authority struct {
 	cfg    Config
 	logins logins
+	// failedLogins throttles the log lines about failed logins.
+	failedLogins throttle.Throttle
+	// failedReads throttles the log lines about an unreadable auth table, which each request tries to read again.
+	failedReads throttle.Throttle
 
 	// state is a cache of the users and roles. A change of the auth table resets it to nil until the table is read
 	// again.
@@ -106,7 +111,10 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
-		a.cfg.Logger.Error("cannot read users and roles, refusing requests", slog.Any("error", err))
+		if skipped, ok := a.failedReads.Allow(a.cfg.Clock.Now()); ok {
+			a.cfg.Logger.Error("cannot read users and roles, refusing requests",
+				slog.Any("error", err), slog.Int("suppressed", skipped))
+		}
 		return auth.DenyAll(version)
 	}
 	return st

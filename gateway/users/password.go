@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"strings"
 
 	"golang.org/x/crypto/bcrypt"
 
@@ -14,6 +15,9 @@ import (
 
 // maxPassword is bcrypt's limit on the bytes of a password.
 const maxPassword = 72
+
+// maxLoggedNameBytes limits how much of a user name is logged after a failed login.
+const maxLoggedNameBytes = 128
 
 // bcryptCost returns the cost that passwords are hashed with.
 func bcryptCost(cost int, log *slog.Logger) int {
@@ -52,7 +56,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 		}
 		if err != nil {
 			if st.Enabled() {
-				a.cfg.Logger.Warn("authentication failed", slog.String("user", name), slog.Any("error", err))
+				a.logFailedLogin(name, err)
 			}
 			return "", err
 		}
@@ -76,6 +80,20 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return token, nil
 		}
 	}
+}
+
+// logFailedLogin logs a failed login. Any client can cause one, so the rate and the length of the lines are limited.
+func (a *Authority) logFailedLogin(name string, err error) {
+	skipped, ok := a.failedLogins.Allow(a.cfg.Clock.Now())
+	if !ok {
+		return
+	}
+	if len(name) > maxLoggedNameBytes {
+		// The cut might split a character, so drop invalid bytes.
+		name = strings.ToValidUTF8(name[:maxLoggedNameBytes], "") + "..."
+	}
+	a.cfg.Logger.Warn("authentication failed",
+		slog.String("user", name), slog.Any("error", err), slog.Int("suppressed", skipped))
 }
 
 // isPassword reports whether a password matches a hash. After a mismatch it pauses, to slow down guessing.
