@@ -50,11 +50,14 @@ type Authority struct {
 	failedReads throttle.Throttle
 
 	// state is a cache of the users and roles. A change of the auth table resets it to nil until the table is read
-	// again.
+	// again. Writers hold stateMu; readers need no lock.
 	state atomic.Pointer[auth.State]
-	// invalidations counts the calls of Invalidate.
+	// invalidations counts the calls of Invalidate. Writers hold stateMu.
 	invalidations atomic.Uint64
-	// mu is held while auth.Table is read from the store. It is taken before the store's locks.
+	// stateMu makes Invalidate and maybeCache atomic with respect to each other. It is never held during a read of the
+	// store, and no other lock is taken while it is held.
+	stateMu sync.Mutex
+	// mu is held while auth.Table is read from the store. It is taken before stateMu and the store's locks.
 	mu sync.Mutex
 }
 
@@ -66,6 +69,8 @@ func New(cfg Config) *Authority {
 
 // Invalidate drops the cached users and roles. It must be called after each change of auth.Table.
 func (a *Authority) Invalidate() {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
 	a.invalidations.Add(1)
 	a.state.Store(nil)
 }
@@ -84,14 +89,26 @@ func (a *Authority) Current() *auth.State {
 		before := a.invalidations.Load()
 		version, rows, err := a.cfg.Store.Records(auth.Table)
 		st := a.load(version, rows, err)
-		if err == nil {
-			a.state.Store(st)
-		}
-		if a.invalidations.Load() == before {
+		if err == nil && a.maybeCache(st, before) {
 			return st
 		}
-		a.state.Store(nil) // The table may have changed while it was being read, so read it again.
+		if err != nil && a.invalidations.Load() == before {
+			return st // Do not cache the failure: the next read might succeed.
+		}
+		// The table may have changed while it was being read, so read it again.
 	}
+}
+
+// maybeCache caches st, unless Invalidate has been called since a.invalidations had the given value. It reports whether
+// it cached st.
+func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	if a.invalidations.Load() != invalidations {
+		return false
+	}
+	a.state.Store(st)
+	return true
 }
 
 // latest is like Current, but includes every change that was acknowledged before the call.

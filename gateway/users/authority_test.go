@@ -320,3 +320,23 @@ func TestVisibleAfterRevocation(t *testing.T) {
 	_, err = alice.Visible([]byte("a"))
 	require.ErrorIs(t, err, auth.ErrPermissionDenied)
 }
+
+// If the table changes while it is being read, no other request sees the outdated result, not even briefly.
+func TestOutdatedUsersAreNeverCached(t *testing.T) {
+	a, store := newAuthority(t)
+	const changes = 100_000
+	store.onRead = func() {
+		if store.version++; store.version < changes {
+			a.Invalidate()
+		}
+	}
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	reader.Go(func() { a.Current() })
+	for {
+		if by, err := a.TryIdentify(t.Context()); err == nil {
+			require.EqualValues(t, changes, by.State.Version())
+			return
+		}
+	}
+}
