@@ -61,6 +61,8 @@
 //     backup's files too: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
 //  5. Retention does not read the clock: see nextSteadyTime in retention.go.
+//  6. A location without a REPOSITORY file becomes a repository only if each object in it has a name that a writer
+//     creates. So Clean and Prune delete no unrelated file that was there before.
 //
 // A Repository is safe for concurrent use. A Creation or a Restore is not.
 package backup

@@ -9,6 +9,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -161,16 +162,41 @@ func (r *Repository) checkLabel(content []byte) error {
 // LocksName is the directory of the locks in a bucket. It is part of the file format.
 const LocksName = "locks"
 
+// ownNamesPattern matches the names of the objects that a writer of any release creates, except those of segments.
+func ownNamesPattern() *regexp.Regexp {
+	const (
+		random     = `[A-Z2-7]{26}`        // from rand.Text
+		id         = `\d{8}T\d{6}\.\d{3}Z` // see idLayout
+		sum        = `[0-9a-f]{64}`
+		manifest   = id + `\` + manifestSuffix
+		generation = `(` + generationSeparator + `(` + firstGeneration + `|` + id + `))?`
+	)
+	return regexp.MustCompile(`^(` + strings.Join([]string{
+		labelName,
+		lockName,
+		regexp.QuoteMeta(createLockName),
+		LocksName + `/(` + string(ToCreate) + `|` + string(ToPrune) + `)-` + random,
+		backupsName + `/` + manifest,
+		filesName + `/[0-9a-f]{2}/` + sum + generation,
+		filesName + `/increments/` + incrementPrefix + `[a-z2-7]{26}` + generation,
+		tempName + `/(` + segmentTemp + `)?` + random,
+		// Release c6eac26 gives its temporary files these names.
+		tempName + `/(` + labelName + `|` + manifest + `|\d+-` + sum + `)`,
+	}, `|`) + `)$`)
+}
+
 // initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
 func (r *Repository) initialize(ctx context.Context) error {
+	// Check whole names, because Clean and Prune would delete a user's files in tmp/ and files/.
+	ownNames := ownNamesPattern()
 	hasLabel := false
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		hasLabel = hasLabel || name == labelName
-		top, _, _ := strings.Cut(name, "/")
-		if slices.Contains([]string{labelName, lockName, createLockName, LocksName, backupsName, filesName, changesName, tempName}, top) {
+		if _, isSegment := parseSegment(name, 0); isSegment || ownNames.MatchString(name) {
 			return nil // Another writer is creating the repository, or was killed while doing so.
 		}
-		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): choose an empty directory or prefix", top)}
+		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): "+
+			"choose an empty directory or prefix", name)}
 	})
 	if hasLabel && err == nil {
 		// The REPOSITORY file exists after all: another writer has just created it, or the store wrongly reported it as

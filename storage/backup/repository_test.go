@@ -3,6 +3,7 @@ package backup_test
 import (
 	"bytes"
 	"context"
+	cryptorand "crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -441,4 +442,59 @@ func TestLabelIsNeverReplaced(t *testing.T) {
 	_, err = backup.OpenOrCreate(t.Context(), backup.Config{Dir: "r", FS: hiding})
 	require.ErrorContains(t, err, "cannot read repository")
 	check(t, cfg, m.ID, content{"x": "1"})
+}
+
+// A location that holds a user's file does not become a repository, because Clean or Prune would delete the file.
+func TestRefusesUnrelatedFiles(t *testing.T) {
+	sum := strings.Repeat("ab", sha256.Size)
+	for _, name := range []string{
+		"tmp/export.csv", "files/photo.jpg", "backups/db.sql", "backups/db.json", "changes/notes", "locks/door",
+		"tmp", "files", "lock/a", "tmp/segment-1", "tmp/a/REPOSITORY", "files/increments/a", "files/" + sum,
+		"files/ab/" + sum + ".jpg", "files/ab/" + sum + "_copy", "changes/0123456789ab/notes",
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, name)), 0o700))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o600))
+			_, err := create(t.Context(), backup.Config{Dir: dir}, content{"x": "1"}, 5, epoch)
+			require.FileExists(t, filepath.Join(dir, name))
+			require.ErrorAs(t, err, new(backup.MismatchError))
+			require.ErrorContains(t, err, "(it contains "+name+")")
+			require.NoFileExists(t, filepath.Join(dir, "REPOSITORY"))
+		})
+	}
+}
+
+// The objects of an interrupted or concurrent writer do not prevent the creation of a repository.
+func TestAcceptsObjectsOfWriters(t *testing.T) {
+	sum := strings.Repeat("ab", sha256.Size)
+	bucket := &memBucket{objects: map[string][]byte{
+		"lock": nil, "create.lock": nil,
+		"locks/create-" + cryptorand.Text(): nil,
+		"locks/prune-" + cryptorand.Text():  nil,
+		// Release c6eac26 writes these temporary files.
+		"tmp/REPOSITORY": nil, "tmp/12-" + sum: nil, "tmp/20260102T030405.000Z.json": nil,
+	}}
+	// Add every name that today's writer uses in a directory, including those of its temporary files.
+	recorder := errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpCreate {
+			bucket.objects[strings.TrimPrefix(op.Path, "r/")] = nil
+		}
+		return nil
+	})
+	dir := backup.Config{Dir: "r", FS: engine.WrapFaulty(engine.NewMem(), recorder)}
+	other := &memBucket{objects: map[string][]byte{}}
+	for _, cfg := range []backup.Config{dir, {Store: other}} {
+		addToLine(t, cfg, "0123456789ab", 5, epoch)
+		addSegment(t, cfg, "0123456789ab", 5, 6, second(1))
+		to := beginIncrement(t, cfg)
+		require.NoError(t, to.Finish(t.Context(), onLine(6)))
+		require.NoError(t, to.Close())
+	}
+	maps.Copy(bucket.objects, other.objects)
+	delete(bucket.objects, "REPOSITORY")
+	bucket.objects["files/ab/"+sum] = nil
+	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: bucket})
+	require.NoError(t, err)
+	require.Contains(t, bucket.objects, "REPOSITORY")
 }
