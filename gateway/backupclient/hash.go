@@ -17,8 +17,6 @@ const hashLimit = 30 * time.Minute
 // Hash returns a member's HashKV at a revision.
 func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Hash, err error) {
 	conn, err := dial.First(ctx, cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
-		ctx, cancel := context.WithTimeout(ctx, hashLimit)
-		defer cancel()
 		hash, err = hashKV(ctx, conn, revision)
 		return err
 	})
@@ -28,7 +26,10 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 	return hash, conn.Close()
 }
 
+// hashKV calls HashKV, and gives up after hashLimit.
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
+	ctx, cancel := context.WithTimeout(ctx, hashLimit)
+	defer cancel()
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 	// Map -1, which HashKV reports before the first compaction, to 0.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err

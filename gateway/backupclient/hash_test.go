@@ -7,7 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
@@ -26,5 +29,16 @@ func TestHashHasDeadline(t *testing.T) {
 	endpoint := serve(t, &pb.Maintenance_ServiceDesc, deadlineReporter{})
 	hash, err := Hash(t.Context(), dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}, 1)
 	require.NoError(t, err)
+	require.InDelta(t, hashLimit.Seconds(), hash.Sum, hashLimit.Seconds()/2)
+}
+
+// A full backup does not wait forever for the hash of a member whose disk hangs.
+func TestAskHashHasDeadline(t *testing.T) {
+	endpoint := serve(t, &pb.Maintenance_ServiceDesc, deadlineReporter{})
+	conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, conn.Close()) }()
+	hash := askHash(t.Context(), conn, &backuppb.Head{Revision: 1})
+	require.NotNil(t, hash)
 	require.InDelta(t, hashLimit.Seconds(), hash.Sum, hashLimit.Seconds()/2)
 }
