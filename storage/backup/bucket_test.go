@@ -318,6 +318,7 @@ func TestPruneBeforeFirstBackup(t *testing.T) {
 
 // A bucket that holds only another writer's lock counts as empty.
 func TestCreateBesideALock(t *testing.T) {
-	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: &memBucket{objects: map[string][]byte{"locks/create-ABCDEFGHIJKLMNOPQRSTUVWXYZ": nil}}})
+	bucket := &memBucket{objects: map[string][]byte{"locks/create-ABCDEFGHIJKLMNOPQRSTUVWXYZ": nil}}
+	_, err := backup.OpenOrCreate(t.Context(), backup.Config{Store: bucket})
 	require.NoError(t, err)
 }
