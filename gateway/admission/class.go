@@ -89,49 +89,76 @@ func (l *Limiter) classify(method string, req any) call {
 // masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
 const masterLeaseTTL = 15
 
-// classifyTxn classifies a transaction by both of its branches, because either may run.
-func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
-	var key []byte
-	if len(r.Compare) > 0 {
-		key = r.Compare[0].GetKey()
+// maxTxnDepth is the number of levels of a transaction that the limiter examines. A request can arrive here before the
+// gateway has validated it. The gateway refuses deeper transactions: see maxTxnDepth in gateway/validate.go.
+const maxTxnDepth = 128
+
+// txnSummary describes the operations of a transaction, including nested ones.
+type txnSummary struct {
+	// key is the first key that the transaction names.
+	key []byte
+	// hasList is set if an operation reads a key range.
+	hasList bool
+	// hasDelete is set if an operation deletes keys.
+	hasDelete bool
+	// hasPut is set if an operation is a put, or counts as one.
+	hasPut bool
+}
+
+// add adds the operations of both branches of r, because either may run. It examines at most maxDepth levels.
+func (s *txnSummary) add(r *pb.TxnRequest, maxDepth int) {
+	if maxDepth == 0 {
+		s.hasPut = true
+		return
 	}
-	writes, lists, frees := false, false, true
-	for _, branch := range [2][]*pb.RequestOp{r.Success, r.Failure} {
+	if compares := r.GetCompare(); s.key == nil && len(compares) > 0 {
+		s.key = compares[0].GetKey()
+	}
+	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			var k []byte
+			var key []byte
 			switch op := op.GetRequest().(type) {
 			case *pb.RequestOp_RequestRange:
-				k = op.RequestRange.GetKey()
-				lists = lists || len(op.RequestRange.GetRangeEnd()) > 0
+				key = op.RequestRange.GetKey()
+				s.hasList = s.hasList || len(op.RequestRange.GetRangeEnd()) > 0
 			case *pb.RequestOp_RequestPut:
-				k = op.RequestPut.GetKey()
-				writes, frees = true, false
+				key = op.RequestPut.GetKey()
+				s.hasPut = true
 			case *pb.RequestOp_RequestDeleteRange:
-				k = op.RequestDeleteRange.GetKey()
-				writes = true
-			default: // A nested transaction or an empty operation counts as a write.
-				writes, frees = true, false
+				key = op.RequestDeleteRange.GetKey()
+				s.hasDelete = true
+			case *pb.RequestOp_RequestTxn:
+				s.add(op.RequestTxn, maxDepth-1)
+			default: // An empty operation counts as a put.
+				s.hasPut = true
 			}
-			if key == nil {
-				key = k
+			if s.key == nil {
+				s.key = key
 			}
 		}
 	}
-	c := call{key: key}
-	if lists {
+}
+
+// classifyTxn classifies a transaction by all of its operations, including nested ones.
+func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
+	var s txnSummary
+	s.add(r, maxTxnDepth)
+	c := call{key: s.key}
+	if s.hasList {
 		c.txn = r
 	}
+	writes := s.hasPut || s.hasDelete
 	switch {
-	case writes && frees && l.quotaReached():
+	case s.hasDelete && !s.hasPut && l.quotaReached():
 		c.class = Exempt
-	case lists && !writes:
+	case s.hasList && !writes:
 		c.class = Lists
-	case lists:
+	case s.hasList:
 		c.class = Mutating
 	case writes:
-		c.class = l.pointClass(Mutating, key)
+		c.class = l.pointClass(Mutating, s.key)
 	default:
-		c.class = l.pointClass(ReadOnly, key)
+		c.class = l.pointClass(ReadOnly, s.key)
 	}
 	return c
 }

@@ -675,6 +675,63 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 1, width(get("/registry/pods/a")))
 }
 
+// nest wraps op in the given number of transactions, using their two branches in turn.
+func nest(levels int, op *pb.RequestOp) *pb.TxnRequest {
+	var r *pb.TxnRequest
+	for i := range levels {
+		r = &pb.TxnRequest{Success: []*pb.RequestOp{op}}
+		if i%2 == 1 {
+			r.Success, r.Failure = nil, r.Success
+		}
+		op = &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: r}}
+	}
+	return r
+}
+
+// Nesting changes neither the class, the resource nor the seats of an operation.
+func TestNestedTransactions(t *testing.T) {
+	const deepestValid = 128
+	quota := false
+	l := newLimiter(t, Config{MaxInflight: 400, MaxMutatingInflight: 200, QuotaReached: func() bool { return quota }})
+	type outcome struct {
+		class    Class
+		resource string
+		seats    int
+	}
+	arrive := func(r *pb.TxnRequest) outcome {
+		v := l.Arrive("", r)
+		defer v.Leave()
+		return outcome{v.class, v.resource.name, v.width()}
+	}
+	pods, pod := rangeOp(all("/registry/pods/")), "/registry/pods/a"
+	v := l.Arrive("", pods.GetRequestRange())
+	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
+	v.Leave()
+	require.Equal(t, outcome{Lists, "pods", 50}, arrive(nest(2, pods)))
+
+	for _, quota = range []bool{false, true} {
+		for _, op := range []*pb.RequestOp{pods, rangeOp(get(pod)), putOp(pod), putOp(leaseKey), deleteOp(pod), {}} {
+			for _, levels := range []int{2, 3, deepestValid} {
+				require.Equal(t, arrive(nest(1, op)), arrive(nest(levels, op)), "%v in %d levels", op, levels)
+			}
+		}
+	}
+
+	// The seats of lists at different levels add up, and a write at any level decides the class.
+	nodes := rangeOp(all("/registry/minions/"))
+	mixed := nest(2, nodes)
+	mixed.Success = append(mixed.Success, nodes, nest(2, putOp(pod)).Failure[0])
+	require.Equal(t, outcome{Mutating, "minions", 2 * unknownSeats}, arrive(mixed))
+	require.Zero(t, testing.AllocsPerRun(10, func() { arrive(mixed) }))
+
+	// Validation refuses a deeper transaction, so admission does not look at its innermost operations.
+	deep := nest(deepestValid+1, pods)
+	require.Equal(t, outcome{Mutating, otherName, 1}, arrive(deep))
+	deep.Success = append(deep.Success, nodes)
+	require.Equal(t, outcome{Mutating, "minions", unknownSeats}, arrive(deep))
+	require.Equal(t, ReadOnly, arrive(txn(pod, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{}})).class)
+}
+
 func TestNameOf(t *testing.T) {
 	require.Equal(t, "192.0.2.7", nameOf(clientOf(from(t.Context(), "192.0.2.7"))))
 	require.Empty(t, nameOf(clientOf(t.Context())))

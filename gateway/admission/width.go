@@ -96,14 +96,25 @@ func (l *Limiter) widthOf(c *call, r *resource) int {
 	case c.list != nil:
 		width = l.estimateOf(c.key, r).width(c.list)
 	case c.txn != nil:
-		width = 0
-		for _, branch := range [2][]*pb.RequestOp{c.txn.Success, c.txn.Failure} {
-			for _, op := range branch {
-				if list := op.GetRequestRange(); len(list.GetRangeEnd()) > 0 {
-					width += l.estimateOf(list.Key, l.resourceOf(list.Key)).width(list)
-				}
+		width = l.txnWidth(c.txn, maxTxnDepth)
+	}
+	return max(1, min(width, l.maxWidth))
+}
+
+// txnWidth adds up the seats of the lists in a transaction, including nested ones. It examines at most maxDepth levels.
+func (l *Limiter) txnWidth(r *pb.TxnRequest, maxDepth int) int {
+	if maxDepth == 0 {
+		return 0
+	}
+	width := 0
+	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
+		for _, op := range branch {
+			if list := op.GetRequestRange(); len(list.GetRangeEnd()) > 0 {
+				width += l.estimateOf(list.Key, l.resourceOf(list.Key)).width(list)
+			} else if nested := op.GetRequestTxn(); nested != nil {
+				width += l.txnWidth(nested, maxDepth-1)
 			}
 		}
 	}
-	return max(1, min(width, l.maxWidth))
+	return width
 }
