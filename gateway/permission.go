@@ -43,17 +43,23 @@ type Caller = users.Caller
 
 // Caller identifies the sender of an HTTP request. The error is a gRPC status.
 func (s *Server) Caller(r *http.Request) (Caller, error) {
-	by, err := s.users.IdentifyHTTP(r, s.logIn)
+	by, err := s.users.IdentifyHTTP(r, func(ctx context.Context, name, password string) (string, error) {
+		return s.logIn(ctx, r.RemoteAddr, name, password)
+	})
 	return by, toGRPC(err)
 }
 
 // logIn calls Authenticate over the loopback connection, so that the login passes admission control and is
 // counted in the metrics.
-func (s *Server) logIn(ctx context.Context, name, password string) (string, error) {
+func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (string, error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
 		return "", err
 	}
+	// Admission control tells clients apart by their addresses. Without the address, all HTTP clients would share the
+	// same queues, and one client with wrong passwords could fill them.
+	ctx, release := s.loopback.FromAddress(ctx, remoteAddr)
+	defer release()
 	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})
 	return resp.GetToken(), err
 }

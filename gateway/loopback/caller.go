@@ -3,6 +3,7 @@ package loopback
 import (
 	"context"
 	"net"
+	"net/netip"
 	"strconv"
 	"strings"
 
@@ -38,8 +39,28 @@ func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, re
 	for _, key := range forwardedKeys {
 		md.Set(key, metadata.ValueFromIncomingContext(ctx, key)...)
 	}
+	p, _ := peer.FromContext(ctx)
+	return l.withCaller(ctx, md, p)
+}
+
+// FromAddress is like [Loopback.OnBehalfOf], but the calls carry only the IP address in remoteAddr, which has the form
+// of http.Request.RemoteAddr. They carry no token and no certificate, even if ctx has them. If remoteAddr is not an IP
+// address with a port, the calls carry nothing.
+func (l *Loopback) FromAddress(ctx context.Context, remoteAddr string) (outgoing context.Context, release func()) {
+	var p *peer.Peer
+	if from, err := netip.ParseAddrPort(remoteAddr); err == nil {
+		p = &peer.Peer{Addr: &net.IPAddr{IP: from.Addr().AsSlice()}}
+	}
+	return l.withCaller(ctx, metadata.MD{}, p)
+}
+
+// withCaller returns a context for calls with the metadata md. Unless p is nil, the calls have p as their peer until
+// release is called.
+func (l *Loopback) withCaller(
+	ctx context.Context, md metadata.MD, p *peer.Peer,
+) (outgoing context.Context, release func()) {
 	release = func() {}
-	if p, ok := peer.FromContext(ctx); ok {
+	if p != nil {
 		id := strconv.FormatUint(l.lastCaller.Add(1), 10)
 		l.callers.Store(id, p)
 		release = func() { l.callers.Delete(id) }
