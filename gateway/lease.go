@@ -38,7 +38,20 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	if err := checkLeaseGrant(r); err != nil {
 		return nil, err
 	}
-	began, id, lost := s.clock.Now(), r.ID, false
+	// All attempts share one deadline.
+	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	defer cancel()
+	resp, err := s.grant(bounded, by, r)
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		// RequestTimeout has expired, but the client's deadline has not.
+		return nil, rpctypes.ErrGRPCTimeout
+	}
+	return resp, err
+}
+
+// grant creates a lease. If the ID is random, grant tries again after a collision or a leader change, until ctx ends.
+func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	id, lost := r.ID, false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !lost {
 			id = rand.Int64() // Like etcd's lease IDs, the result is never negative.
@@ -58,7 +71,10 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 			}
 			return &pb.LeaseGrantResponse{Header: s.header(0), ID: id, TTL: info.GrantedTTL}, nil
 		case err == rpctypes.ErrGRPCLeaseExist && try < maxLeaseIDTries: //nolint:errorlint // As above.
-		case err == rpctypes.ErrGRPCLeaderChanged && s.clock.Since(began) < s.cfg.RequestTimeout: //nolint:errorlint // As above.
+		case err == rpctypes.ErrGRPCLeaderChanged: //nolint:errorlint // As above.
+			if err := ctx.Err(); err != nil {
+				return nil, err
+			}
 			lost = true
 		default:
 			return nil, err

@@ -1,0 +1,67 @@
+package gateway
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// All attempts to grant a lease with a random ID share one deadline.
+func TestLeaseGrantHasOneDeadline(t *testing.T) {
+	store := newFakeStore()
+	answers, deadlines := make(chan error, 3), make(chan time.Time, 3)
+	answers <- lease.ErrExists
+	answers <- group.ErrLeaderChanged
+	answers <- nil
+	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
+		deadline, _ := ctx.Deadline()
+		deadlines <- deadline
+		return evaluate.Result{}, <-answers
+	}
+	_, addr := serve(t, Config{RequestTimeout: time.Hour}, store)
+	_, err := pb.NewLeaseClient(dial(t, addr)).LeaseGrant(t.Context(), &pb.LeaseGrantRequest{TTL: 9})
+	require.NoError(t, err)
+	first := <-deadlines
+	require.False(t, first.IsZero())
+	require.Zero(t, (<-deadlines).Sub(first))
+	require.Zero(t, (<-deadlines).Sub(first))
+}
+
+// stalledLeases is a store whose lease queries never finish.
+type stalledLeases struct{ *fakeStore }
+
+func (stalledLeases) LeaseTimeToLive(ctx context.Context, _ int64, _ bool) (member.LeaseInfo, error) {
+	<-ctx.Done()
+	return member.LeaseInfo{}, ctx.Err()
+}
+
+// A grant that runs out of time fails like any other write, whatever step it has reached.
+func TestLeaseGrantTimesOut(t *testing.T) {
+	for name, retry := range map[string]func(context.Context) error{
+		"write":          func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
+		"leader changes": func(context.Context) error { return group.ErrLeaderChanged },
+		"query":          func(context.Context) error { return lease.ErrExists },
+	} {
+		t.Run(name, func(t *testing.T) {
+			store, tries := newFakeStore(), 0
+			store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
+				if tries++; tries == 1 {
+					return evaluate.Result{}, group.ErrLeaderChanged
+				}
+				return evaluate.Result{}, retry(ctx)
+			}
+			_, addr := serve(t, Config{RequestTimeout: 20 * time.Millisecond}, stalledLeases{store})
+			_, err := pb.NewLeaseClient(dial(t, addr)).LeaseGrant(within(t), &pb.LeaseGrantRequest{TTL: 9})
+			requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+		})
+	}
+}
