@@ -26,6 +26,7 @@ import (
 //     memory as a whole.
 //   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
 //     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
+//     A stream also waits like this if only the previous values make the revision large (see sendEvents).
 //   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then
 //     lists the keys again. (A client of etcd would ask for the same events forever.)
 //
@@ -49,6 +50,11 @@ var (
 
 // deliverLarge sends the events of a very large revision.
 func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
+	if ws.corker != nil {
+		// Sending a large revision is slow. Uncork first, so that the connection does not hold back other streams'
+		// messages.
+		ws.corker.Uncork()
+	}
 	send := ws.sendWhole
 	if w.fragment {
 		send = ws.sendInFragments
@@ -147,7 +153,9 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	if err != nil || size == head.sizeBare() {
 		return compacted, err
 	}
-	if transport.CanSendLong(ctx) {
+	// If d has its events, only their previous values are large. A compaction would remove these, and break off a
+	// response in parts. An assembled response merely gets shorter.
+	if len(d.Events) == 0 && transport.CanSendLong(ctx) {
 		return ws.sendInParts(ctx, w, d, head, size)
 	}
 	if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {

@@ -365,16 +365,11 @@ func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) erro
 		return ws.cancelCompacted(w, d.Compacted)
 	}
 	if d.Large {
-		if ws.corker != nil {
-			// Sending a large revision is slow. Uncork first, so that the connection does not hold back other streams'
-			// messages.
-			ws.corker.Uncork()
-		}
 		return ws.deliverLarge(ctx, w, d)
 	}
 	w.quiet = false
 	w.progress.reportedRev.Store(d.Events[len(d.Events)-1].Revision())
-	return ws.sendEvents(w, d)
+	return ws.sendEvents(ctx, w, d)
 }
 
 // cancelCompacted ends w, because w needs a revision that has been compacted. It notifies the client.
@@ -400,14 +395,16 @@ func (ws *watchStream) end(w *watch) {
 // so the real response can be larger.
 const maxMergedBytes = 3 << 20
 
-// sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision.
-func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
+// sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision. If
+// previous values make a revision too large for memory, it passes that revision to deliverLarge.
+func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
 	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
 	// bytes.
 	revStart, sizeBefore := 0, 0
-	for i, e := range d.Events {
+	for i := 0; i < len(d.Events); i++ {
+		e := d.Events[i]
 		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
 			revStart, sizeBefore = len(m.events), size
 		}
@@ -423,9 +420,33 @@ func (ws *watchStream) sendEvents(w *watch, d *watchcache.Delivery) error {
 				return err
 			}
 			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
+			sizeBefore = 0
+		}
+		if w.prevKV && size-sizeBefore > ws.server.cfg.Hub.MaxRevisionBytes() {
+			first := i + 1 - len(m.events[revStart:])
+			large := d.AsLarge(first)
+			m.events = slices.Delete(m.events, revStart, len(m.events))
+			if err := ws.flushAndDeliverLarge(ctx, w, large); err != nil {
+				return err
+			}
+			i, size = first+len(large.Events)-1, 0
+			if ended := ws.watches[w.id] != w; ended || i == len(d.Events)-1 {
+				return nil
+			}
 		}
 	}
 	return ws.flushEvents(w, d.Revision)
+}
+
+// flushAndDeliverLarge sends the earlier revisions in ws.message, if there are any, and then the large revision d.
+func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
+	if len(ws.message.events) > 0 {
+		if err := ws.flushEvents(w, d.Revision-1); err != nil {
+			return err
+		}
+	}
+	ws.trim(&ws.message)
+	return ws.deliverLarge(ctx, w, d)
 }
 
 // flushEvents sends the events in ws.message, with the given revision in the header.

@@ -31,6 +31,8 @@ import (
 type watchStore struct {
 	*fakeStore
 	hub *watchcache.Hub
+	// onPrevious, if set, is called before each read of a previous value.
+	onPrevious atomic.Pointer[func(key string)]
 
 	mu        sync.Mutex
 	history   []*mvccpb.Event
@@ -113,6 +115,9 @@ func (s *watchStore) ChangesAt(rev int64) (each func(context.Context, func(*mvcc
 }
 
 func (s *watchStore) Previous(key []byte, rev int64) (prev *mvccpb.KeyValue, err error) {
+	if hook := s.onPrevious.Load(); hook != nil {
+		(*hook)(string(key))
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if rev-1 < s.compacted {

@@ -39,7 +39,7 @@
 //	progress.go             progress notifications for streams and watchers
 //	previous.go             a cache of previous values, for PrevKv
 //	bulk.go                 bulk deletes, whose events are loaded on demand
-//	large_revision.go       chunked delivery of revisions too large for memory
+//	large_revision.go       chunked delivery of revisions too large for memory, with or without PrevKv
 //
 //	resources.go, sweep.go  the caches of all resources: reads, loading and eviction
 //	event_buffer.go         the recent events of one resource

@@ -79,6 +79,8 @@ type Config struct {
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the size of a revision whose events are loaded from the store all at once.
 	// Stream.ReadLarge delivers a revision with more bytes in parts. The default is 16 MiB.
+	//
+	// The hub does not know the size of previous values. The caller of Hub.WithPrevious applies the limit to them.
 	MaxRevisionBytes int
 }
 

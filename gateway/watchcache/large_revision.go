@@ -3,12 +3,29 @@ package watchcache
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
 // The watcher then gets a Delivery without events, and reads the events from the store in chunks.
+//
+// A revision may also be large only with its previous values: the event of a delete has no value. The hub delivers such
+// a revision as usual. The caller notices the size while it encodes the events, and then uses [Delivery.AsLarge].
+
+// MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.
+func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
+
+// AsLarge returns a large delivery of the revision whose first event is d.Events[first]. It is valid as long as d.
+// [Stream.ReadLarge] takes its events from d, not from the store, so a compaction cannot end the watch.
+func (d *Delivery) AsLarge(first int) *Delivery {
+	revision, end := d.Events[first].revision, first+1
+	for end < len(d.Events) && d.Events[end].revision == revision {
+		end++
+	}
+	return &Delivery{Watcher: d.Watcher, Events: d.Events[first:end], Large: true, Revision: revision}
+}
 
 // fillLargeDelivery fills d for a revision whose events do not fit in memory (w.large). It sets d.Large instead of
 // adding the events. The caller of Next must fetch the events with [Stream.ReadLarge].
@@ -22,10 +39,13 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 // ReadLarge reads a revision that is too large for memory (d.Large is set). It calls fn with the events, in order and
 // in chunks. fn may keep the events but not the slice. If fn returns an error, ReadLarge stops and returns that error.
 //
-// If a compaction has removed d.Revision, ReadLarge removes the watcher and returns the revision of that compaction.
+// If d has no Events and a compaction has removed d.Revision, ReadLarge removes the watcher and returns the revision of
+// that compaction.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
-		s.hub.sent.Add(int64(len(events)))
+		if len(d.Events) == 0 { // Otherwise finishDelivery counts the events.
+			s.hub.sent.Add(int64(len(events)))
+		}
 		return fn(events)
 	})
 }
@@ -34,6 +54,14 @@ func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 // events unchanged. Use it to measure a response before sending it.
 func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
+	if len(d.Events) > 0 {
+		for chunk := range slices.Chunk(d.Events, h.cfg.ChunkEvents) {
+			if err := fn(chunk); err != nil {
+				return 0, err
+			}
+		}
+		return 0, nil
+	}
 	var some []*Event
 	size, begun := 0, false
 	var refused error

@@ -88,7 +88,7 @@ type Delivery struct {
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
 	// Large is set if the events at Revision are too many to hold in memory. The caller must read them with
-	// Stream.ReadLarge before it calls Next again.
+	// Stream.ReadLarge before it calls Next again. Events is empty, except in a result of Delivery.AsLarge.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64

@@ -1,0 +1,167 @@
+package gateway
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+const (
+	// largePreviousKeys is the number of keys that largePrevious deletes. Their values fill two fragments.
+	largePreviousKeys = 30
+	// largePreviousBytes is the size of each of their values.
+	largePreviousBytes = 100_000
+)
+
+// largePrevious deletes keys at revision 4. Only their previous values exceed the limit of a
+// revision. Revisions 3 and 5 each put a small key. Previous values are read from the store.
+func largePrevious(t *testing.T, cfg Config) *watchRig {
+	t.Helper()
+	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 5 * largePreviousBytes / 2})
+	var puts, deletes []string
+	for i := range largePreviousKeys {
+		key := fmt.Sprintf("%04d", i)
+		puts = append(puts, key+"="+strings.Repeat(key, largePreviousBytes/len(key)))
+		deletes = append(deletes, "-"+key)
+	}
+	w.store.write(puts...)
+	w.store.write("0a=1")
+	w.store.write(deletes...)
+	w.store.write("0b=1")
+	w.store.hub.Restored(5)
+	return w
+}
+
+// watchPrevious watches the keys of largePrevious from revision 3, and receives that revision.
+func (w *watchRig) watchPrevious(fragment bool) {
+	w.Helper()
+	r := on("0", "1")
+	r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
+	w.create(r)
+	w.expect("#0@5 created")
+	w.expectPut("0a", 3)
+}
+
+// expectPut receives a response that has only the put of key, at the revision in its header.
+func (w *watchRig) expectPut(key string, revision int64) {
+	w.Helper()
+	r, err := w.stream.Recv()
+	require.NoError(w, err)
+	require.Equal(w, 1, len(r.Events))
+	require.Equal(w, key, string(r.Events[0].Kv.Key))
+	require.Equal(w, revision, r.Header.Revision)
+}
+
+// expectDeletes receives revision 4 of largePrevious, and returns the number of its events that have PrevKv.
+func (w *watchRig) expectDeletes() (withPrevious int) {
+	w.Helper()
+	events, _ := w.next(w.stream)
+	require.Equal(w, largePreviousKeys, len(events))
+	for i, e := range events {
+		key := fmt.Sprintf("%04d", i)
+		require.Equal(w, key, string(e.Kv.Key))
+		require.Equal(w, mvccpb.Event_DELETE, e.Type)
+		if e.PrevKv != nil {
+			require.Equal(w, strings.Repeat(key, largePreviousBytes/len(key)), string(e.PrevKv.Value))
+			withPrevious++
+		}
+	}
+	return withPrevious
+}
+
+// The limits on large revisions also hold if only the previous values are large.
+func TestWatchLargePreviousValues(t *testing.T) {
+	t.Run("a response is bounded", func(t *testing.T) {
+		w := largePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		w.watchPrevious(false)
+		r, err := w.stream.Recv()
+		require.NoError(t, err)
+		require.Equal(t, reasonLargeRevision, r.CancelReason)
+		require.Equal(t, int64(5), r.CompactRevision)
+		// Revision 5 does not follow, and the stream stays usable.
+		w.create(on("x", ""))
+		w.expect("#1@5 created")
+	})
+	t.Run("fragments are sent while they are read", func(t *testing.T) {
+		w := largePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
+		var sentBeforeLast atomic.Int64
+		hook := func(key string) {
+			if key == fmt.Sprintf("%04d", largePreviousKeys-1) {
+				sentBeforeLast.Store(w.server.codec.sent.Load())
+			}
+		}
+		w.store.onPrevious.Store(&hook)
+		w.watchPrevious(true)
+		require.Equal(t, largePreviousKeys, w.expectDeletes())
+		require.Greater(t, sentBeforeLast.Load(), int64(largePreviousBytes))
+		w.expectPut("0b", 5)
+	})
+	for _, fragment := range []bool{false, true} {
+		t.Run(fmt.Sprintf("at the end of a delivery, fragment=%t", fragment), func(t *testing.T) {
+			w := largePrevious(t, Config{})
+			r := on("0", "01")
+			r.StartRevision, r.PrevKv, r.Fragment = 3, true, fragment
+			w.create(r)
+			w.expect("#0@5 created")
+			require.Equal(t, largePreviousKeys, w.expectDeletes())
+			w.requestProgress()
+			w.expect("#-1@5")
+		})
+	}
+}
+
+// A compaction during the delivery of large previous values removes PrevKvs, as in etcd. It does not end the watch.
+func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
+	for _, mode := range []string{"fragments", "assembled", "measured"} {
+		// Key 3 is the first that is read after the revision counts as large. The last key ends the measuring pass.
+		for _, at := range []int{3, largePreviousKeys - 1} {
+			t.Run(fmt.Sprintf("%s at key %d", mode, at), func(t *testing.T) {
+				w := largePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
+				if mode == "measured" {
+					// This client does not read revision 2, so other streams must measure their responses.
+					w.watchLarge()
+					held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }
+					require.Eventually(t, held, 20*time.Second, time.Millisecond)
+				}
+				hook := func(key string) {
+					if key == fmt.Sprintf("%04d", at) {
+						w.store.compact(5)
+					}
+				}
+				w.store.onPrevious.Store(&hook)
+				w.watchPrevious(mode == "fragments")
+				require.Less(t, w.expectDeletes(), largePreviousKeys)
+				w.expectPut("0b", 5)
+				w.requestProgress()
+				w.expect("#-1@5")
+			})
+		}
+	}
+}
+
+// A watch that has caught up gets large previous values too, and then continues.
+func TestWatchLargePreviousValuesLive(t *testing.T) {
+	for _, fragment := range []bool{false, true} {
+		w := serveWatch(t, Config{}, watchcache.Config{MaxRevisionBytes: 1})
+		w.store.write("a=1", "b=2")
+		r := on("a", "c")
+		r.PrevKv, r.Fragment = true, fragment
+		w.create(r)
+		w.expect("#0@2 created")
+		w.store.write("-a", "-b")
+		w.store.write("a=3")
+		w.store.write("a=4")
+		w.expect("#0@3 -a(1) -b(2)", "#0@4 a=3", "#0@5 a=4(3)")
+		w.requestProgress()
+		w.expect("#-1@5")
+	}
+}
