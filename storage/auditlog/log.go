@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -99,8 +98,11 @@ type Log struct {
 // empty one.
 func Open(cfg Config) (*Log, error) {
 	l, err := open(cfg)
-	if engine.IsDamage(err) || errors.Is(err, fs.ErrNotExist) {
+	if isDamage(err) {
 		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
+		if errors.Is(err, errStillOpen) {
+			return nil, errors.Join(err, cfg.FS.RemoveAll(cfg.Dir))
+		}
 		if err = cfg.FS.RemoveAll(cfg.Dir); err == nil {
 			l, err = open(cfg)
 		}
@@ -122,6 +124,7 @@ func open(cfg Config) (*Log, error) {
 			"change", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
+	closed := make(chan struct{})
 	err := l.do(func() (err error) {
 		l.db, err = engine.Open(engine.Config{
 			Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
@@ -135,15 +138,20 @@ func open(cfg Config) (*Log, error) {
 			floor, err = l.readNumber(numberKey(tableFloor, 0))
 			l.floor.Store(int64(binary.BigEndian.Uint64(floor)))
 		}
-		if err != nil {
-			return errors.Join(err, l.db.Close())
+		if err = errors.Join(err, l.fuse.Err()); err != nil {
+			err = errors.Join(err, l.db.Close())
+			close(closed)
 		}
-		return nil
+		return err
 	})
-	if err != nil {
-		return nil, err
+	if err == nil {
+		return l, nil
 	}
-	return l, nil
+	if isDamage(l.fuse.Err()) {
+		// The failure made l.do return early. The caller can replace the database only after it has closed.
+		err = errors.Join(err, awaitClose(cfg.Clock, closed))
+	}
+	return nil, err
 }
 
 // Close writes the queued requests and closes the log. Later calls of other methods fail.

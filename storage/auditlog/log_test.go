@@ -233,7 +233,26 @@ func TestFailedDisk(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestDamagedLogIsReplaced(t *testing.T) {
+func TestDamagedLogIsReplaced(t *testing.T) { checkReplaced(t, os.Remove) }
+
+func TestTruncatedTable(t *testing.T) {
+	checkReplaced(t, func(path string) error { return os.Truncate(path, 10) })
+}
+
+func TestCorruptBlock(t *testing.T) {
+	checkReplaced(t, func(path string) error {
+		table, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		table[0] ^= 0xff
+		return os.WriteFile(path, table, 0o600)
+	})
+}
+
+// checkReplaced damages a table of a log, and checks that the next start begins a new log.
+func checkReplaced(t *testing.T, damage func(path string) error) {
+	t.Helper()
 	cfg, now := testConfig()
 	cfg.Dir, cfg.FS = t.TempDir(), engine.OSFS()
 	l, err := open(cfg)
@@ -245,7 +264,7 @@ func TestDamagedLogIsReplaced(t *testing.T) {
 	tables, err := filepath.Glob(filepath.Join(cfg.Dir, "*.sst"))
 	require.NoError(t, err)
 	require.NotEmpty(t, tables)
-	require.NoError(t, os.Remove(tables[0]))
+	require.NoError(t, damage(tables[0]))
 
 	l, err = Open(cfg)
 	require.NoError(t, err)

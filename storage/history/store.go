@@ -108,13 +108,16 @@ var ErrFailed = errors.New("the history is unavailable until the member restarts
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
-	if err == nil || !engine.IsDamage(err) && !errors.Is(err, errBadCoverage) {
+	if !isDamage(err) {
 		return st, err
 	}
-	aside := cfg.Dir + ".damaged"
+	aside := cfg.Dir + DamagedSuffix
 	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
 	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
 		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
+	}
+	if errors.Is(err, errStillOpen) {
+		return nil, err
 	}
 	return open(cfg)
 }
@@ -147,26 +150,32 @@ func open(cfg Config) (*Store, error) {
 	if err := cfg.FS.RemoveAll(st.incoming()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
+	closed := make(chan struct{})
 	err := st.do(func() (err error) {
 		st.db, err = engine.Open(engine.Config{
 			Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
 			Logger: cfg.Logger, Fatal: st.fuse.Fatal, Clock: cfg.Clock,
 		})
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	err = st.do(func() error {
-		if err := st.load(); err != nil {
+		if err != nil {
 			return err
 		}
-		return errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700))
+		if err = st.load(); err == nil {
+			err = errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700), st.Err())
+		}
+		if err != nil {
+			err = errors.Join(err, st.db.Close())
+			close(closed)
+		}
+		return err
 	})
-	if err != nil {
-		return nil, errors.Join(err, st.Close())
+	if err == nil {
+		return st, nil
 	}
-	return st, nil
+	if isDamage(st.Err()) {
+		// The failure made st.do return early. The caller can replace the database only after it has closed.
+		err = errors.Join(err, awaitClose(cfg.Clock, closed))
+	}
+	return nil, err
 }
 
 // incoming returns the directory in which tables are written before they are ingested.
