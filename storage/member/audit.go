@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/auditlog"
+	"github.com/pebbledash/pebbledash/storage/history"
 )
 
 const (
@@ -50,9 +51,13 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 }
 
 // RemoveAuditLog deletes the audit log that an earlier run of the member has left. Events expire only while the
-// log is open, so a log that is no longer used would otherwise stay on disk forever.
+// log is open, so a log that is no longer used would otherwise stay on disk forever. It also deletes the audit log
+// inside a damaged history that was moved aside.
 // REQUIRES: OpenAuditLog has not been called.
-func (m *Member) RemoveAuditLog() error { return m.cfg.FS.RemoveAll(m.auditDir()) }
+func (m *Member) RemoveAuditLog() error {
+	damaged := m.cfg.FS.PathJoin(m.backend.dir.HistoryDir()+history.DamagedSuffix, auditName)
+	return errors.Join(m.cfg.FS.RemoveAll(m.auditDir()), m.cfg.FS.RemoveAll(damaged))
+}
 
 func (m *Member) auditDir() string { return m.cfg.FS.PathJoin(m.backend.dir.HistoryDir(), auditName) }
 

@@ -36,13 +36,15 @@ type keyHistory struct {
 	auditLog atomic.Pointer[auditlog.Log]
 }
 
-// removeIfOff deletes the history if none is configured.
+// removeIfOff deletes the history, and any damaged one that was moved aside, if none is configured.
 func (kh *keyHistory) removeIfOff() error {
 	if kh.cfg.History != nil {
 		return nil
 	}
-	if err := kh.backend.dir.checkRemoved(historyName, kh.cfg.FS.RemoveAll(kh.backend.dir.HistoryDir())); err != nil {
-		return fmt.Errorf("member: cannot remove the history directory: %w", err)
+	for _, name := range []string{historyName, historyName + history.DamagedSuffix} {
+		if err := kh.backend.dir.checkRemoved(name, kh.cfg.FS.RemoveAll(kh.backend.dir.path(name))); err != nil {
+			return fmt.Errorf("member: cannot remove the history directory: %w", err)
+		}
 	}
 	return nil
 }

@@ -1,0 +1,33 @@
+package member_test
+
+import (
+	"io/fs"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestDamagedHistoryIsDeleted checks that turning off the audit log or the history also deletes its damaged copy.
+func TestDamagedHistoryIsDeleted(t *testing.T) {
+	const aside, audit = "data/history.damaged", "data/history.damaged/audit"
+	disk := engine.NewMem()
+	require.NoError(t, start(t, disk, nil, withHistory).Close())
+	require.NoError(t, disk.MkdirAll(audit, 0o700))
+	stat := func(path string) error {
+		_, err := disk.Stat(path)
+		return err
+	}
+
+	m := start(t, disk, nil, withHistory)
+	require.NoError(t, stat(audit))
+	require.NoError(t, m.RemoveAuditLog())
+	require.ErrorIs(t, stat(audit), fs.ErrNotExist)
+	require.NoError(t, stat(aside))
+	require.NoError(t, m.Close())
+
+	m = start(t, disk, nil)
+	require.ErrorIs(t, stat(aside), fs.ErrNotExist)
+	require.NoError(t, m.RemoveAuditLog())
+}
