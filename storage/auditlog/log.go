@@ -98,9 +98,9 @@ type Log struct {
 // empty one.
 func Open(cfg Config) (*Log, error) {
 	l, err := open(cfg)
-	if isDamage(err) {
+	if engine.IsBroken(err) {
 		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
-		if errors.Is(err, errStillOpen) {
+		if errors.Is(err, engine.ErrStillOpen) {
 			return nil, errors.Join(err, cfg.FS.RemoveAll(cfg.Dir))
 		}
 		if err = cfg.FS.RemoveAll(cfg.Dir); err == nil {
@@ -147,9 +147,9 @@ func open(cfg Config) (*Log, error) {
 	if err == nil {
 		return l, nil
 	}
-	if isDamage(l.fuse.Err()) {
+	if engine.IsBroken(l.fuse.Err()) {
 		// The failure made l.do return early. The caller can replace the database only after it has closed.
-		err = errors.Join(err, awaitClose(cfg.Clock, closed))
+		err = errors.Join(err, engine.AwaitClose(cfg.Clock, closed))
 	}
 	return nil, err
 }

@@ -15,7 +15,6 @@
 // # Files
 //
 //	store.go     the Store, its opening, and its background loop
-//	damage.go    recognition of a damaged database at the start
 //	limits.go    age and size limits, by class of keys
 //	row.go       slots, and the encoding of version rows
 //	keeper.go    receipt of versions from a group's scrubs

@@ -103,12 +103,15 @@ type Store struct {
 // ErrFailed means that the history's database has failed. It stays unusable until the member restarts.
 var ErrFailed = errors.New("the history is unavailable until the member restarts, because its database has failed")
 
+// DamagedSuffix is appended to the name of a damaged history's directory when [Open] moves it aside.
+const DamagedSuffix = ".damaged"
+
 // Open opens a history, or creates an empty one. If the history is damaged, Open renames its directory to <dir>.damaged
 // and starts an empty history.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
-	if !isDamage(err) {
+	if !engine.IsBroken(err) && !errors.Is(err, errBadCoverage) {
 		return st, err
 	}
 	aside := cfg.Dir + DamagedSuffix
@@ -116,7 +119,7 @@ func Open(cfg Config) (*Store, error) {
 	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
 		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
 	}
-	if errors.Is(err, errStillOpen) {
+	if errors.Is(err, engine.ErrStillOpen) {
 		return nil, err
 	}
 	return open(cfg)
@@ -171,9 +174,9 @@ func open(cfg Config) (*Store, error) {
 	if err == nil {
 		return st, nil
 	}
-	if isDamage(st.Err()) {
+	if engine.IsBroken(st.Err()) {
 		// The failure made st.do return early. The caller can replace the database only after it has closed.
-		err = errors.Join(err, awaitClose(cfg.Clock, closed))
+		err = errors.Join(err, engine.AwaitClose(cfg.Clock, closed))
 	}
 	return nil, err
 }
