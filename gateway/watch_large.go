@@ -26,7 +26,7 @@ import (
 //     memory as a whole.
 //   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
 //     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
-//     A stream also waits like this if only the previous values make the revision large (see sendEvents).
+//     If only the previous values make the revision large (see sendEvents), any stream uses that room while it is free.
 //   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then
 //     lists the keys again. (A client of etcd would ask for the same events forever.)
 //
@@ -153,13 +153,16 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	if err != nil || size == head.sizeBare() {
 		return compacted, err
 	}
-	// If d has its events, only their previous values are large. A compaction would remove these, and break off a
-	// response in parts. An assembled response merely gets shorter.
-	if len(d.Events) == 0 && transport.CanSendLong(ctx) {
+	switch {
+	case len(d.Events) > 0 && s.measuredBytes.TryAcquire(int64(size)):
+		// Only the previous values are large, and there is room for them. Prefer to assemble the response: a compaction
+		// would break off a response in parts, but merely shortens an assembled one.
+	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
-	}
-	if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {
-		return 0, err
+	default:
+		if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {
+			return 0, err
+		}
 	}
 	defer s.measuredBytes.Release(int64(size))
 	return ws.sendAssembled(ctx, w, d, head)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
@@ -56,7 +57,7 @@ func (w *watchRig) expectPut(key string, revision int64) {
 	w.Helper()
 	r, err := w.stream.Recv()
 	require.NoError(w, err)
-	require.Equal(w, 1, len(r.Events))
+	require.Len(w, r.Events, 1)
 	require.Equal(w, key, string(r.Events[0].Kv.Key))
 	require.Equal(w, revision, r.Header.Revision)
 }
@@ -65,7 +66,7 @@ func (w *watchRig) expectPut(key string, revision int64) {
 func (w *watchRig) expectDeletes() (withPrevious int) {
 	w.Helper()
 	events, _ := w.next(w.stream)
-	require.Equal(w, largePreviousKeys, len(events))
+	require.Len(w, events, largePreviousKeys)
 	for i, e := range events {
 		key := fmt.Sprintf("%04d", i)
 		require.Equal(w, key, string(e.Kv.Key))
@@ -164,4 +165,24 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 		w.requestProgress()
 		w.expect("#-1@5")
 	}
+}
+
+// Two clients that do not read use up the memory for large responses. A third client still gets its response.
+func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
+	const size = largePreviousKeys * largePreviousBytes
+	w := largePrevious(t, Config{
+		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)), MaxWatchResponseBytes: 3 * size / 2,
+	})
+	for stalled := 1; stalled <= 2; stalled++ {
+		stream, err := pb.NewWatchClient(dialNarrow(t, w.addr)).Watch(within(t))
+		require.NoError(t, err)
+		r := on("0", "1")
+		r.StartRevision, r.PrevKv = 4, true
+		require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
+		held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) >= float64(stalled*size) }
+		require.Eventually(t, held, 20*time.Second, time.Millisecond)
+	}
+	w.watchPrevious(false)
+	require.Equal(t, largePreviousKeys, w.expectDeletes())
+	w.expectPut("0b", 5)
 }

@@ -18,7 +18,7 @@ import (
 func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
 
 // AsLarge returns a large delivery of the revision whose first event is d.Events[first]. It is valid as long as d.
-// [Stream.ReadLarge] takes its events from d, not from the store, so a compaction cannot end the watch.
+// [Stream.ReadLarge] takes its events from d, not from the store. So a compaction can remove only previous values.
 func (d *Delivery) AsLarge(first int) *Delivery {
 	revision, end := d.Events[first].revision, first+1
 	for end < len(d.Events) && d.Events[end].revision == revision {
