@@ -25,6 +25,7 @@ import (
 var notShown = map[string]string{
 	"snapshot.ErrDamaged":        "only a restore returns it, and no server runs then",
 	"engine.ErrNotFound":         "mvcc turns it into an absent key",
+	"engine.ErrStillOpen":        "the member logs it at its start, and runs without the history",
 	"evaluate.ErrMultiGroup":     "the member then runs the request over several groups",
 	"evaluate.ErrDrain":          "the group then waits",
 	"evaluate.ErrRecordsChanged": "the caller checks or writes again",
