@@ -57,6 +57,9 @@ type watchServer struct {
 	// measuredBytes is a semaphore that limits the total memory of large responses. A stream first computes the size of
 	// such a response. It then acquires that size from the semaphore, and only then assembles the response.
 	measuredBytes *semaphore.Weighted
+	// previousBytes is like measuredBytes, for responses that are large only because of their previous values. No stream
+	// waits for it. It is separate, so that these responses do not delay the streams that must wait for measuredBytes.
+	previousBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
 	mu      sync.Mutex
@@ -68,6 +71,7 @@ func (s *watchServer) init() {
 	s.streams = map[*watchStream]struct{}{}
 	s.largeResponse = make(chan struct{}, 1)
 	s.measuredBytes = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
+	s.previousBytes = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / previousShare))
 	if s.interval = s.cfg.WatchProgressInterval; s.interval < minProgressInterval {
 		s.log.Warn("the progress notification interval is too short; using the minimum",
 			slog.Duration("interval", s.interval), slog.Duration("minimum", minProgressInterval))

@@ -18,7 +18,7 @@ import (
 
 // One revision may have any number of events. If a client accepts fragments, the server sends the events in several
 // responses as it reads them from the store. For other clients, etcd's protocol requires a single response. There are
-// four cases:
+// five cases:
 //
 //   - Normally a stream builds the response in memory. Only one stream at a time may do this.
 //   - While one stream does so, any other stream reads its events twice. The first pass measures the response, because
@@ -26,7 +26,8 @@ import (
 //     memory as a whole.
 //   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
 //     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
-//     If only the previous values make the revision large (see sendEvents), any stream uses that room while it is free.
+//   - If only the previous values make the revision large (see sendEvents), a stream that has measured its response
+//     builds it in memory, within a separate limit. Beyond that limit, the previous two cases apply.
 //   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then
 //     lists the keys again. (A client of etcd would ask for the same events forever.)
 //
@@ -35,6 +36,9 @@ import (
 const (
 	// responseBufferBytes is the minimum size of each buffer into which a [wholeResponse] is encoded.
 	responseBufferBytes = 1 << 20
+
+	// The capacity of watchServer.previousBytes is Config.MaxWatchResponseBytes divided by previousShare.
+	previousShare = 4
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
 		"or enable the watch's fragment option"
@@ -154,17 +158,18 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 		return compacted, err
 	}
 	switch {
-	case len(d.Events) > 0 && s.measuredBytes.TryAcquire(int64(size)):
+	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
 		// Only the previous values are large, and there is room for them. Prefer to assemble the response: a compaction
 		// would break off a response in parts, but merely shortens an assembled one.
+		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
 	default:
 		if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {
 			return 0, err
 		}
+		defer s.measuredBytes.Release(int64(size))
 	}
-	defer s.measuredBytes.Release(int64(size))
 	return ws.sendAssembled(ctx, w, d, head)
 }
 

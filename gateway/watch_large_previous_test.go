@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/encoding/gzip"
 
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -120,7 +122,18 @@ func TestWatchLargePreviousValues(t *testing.T) {
 	}
 }
 
-// A compaction during the delivery of large previous values removes PrevKvs, as in etcd. It does not end the watch.
+// compactAtPrevious compacts the store when the server reads the previous value of key number i.
+func (w *watchRig) compactAtPrevious(i int) {
+	hook := func(key string) {
+		if key == fmt.Sprintf("%04d", i) {
+			w.store.compact(5)
+		}
+	}
+	w.store.onPrevious.Store(&hook)
+}
+
+// A compaction during the delivery of large previous values removes PrevKvs, as in etcd. The watch continues, unless
+// the response is sent in parts.
 func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 	for _, mode := range []string{"fragments", "assembled", "measured"} {
 		// Key 3 is the first that is read after the revision counts as large. The last key ends the measuring pass.
@@ -133,12 +146,7 @@ func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 					held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }
 					require.Eventually(t, held, 20*time.Second, time.Millisecond)
 				}
-				hook := func(key string) {
-					if key == fmt.Sprintf("%04d", at) {
-						w.store.compact(5)
-					}
-				}
-				w.store.onPrevious.Store(&hook)
+				w.compactAtPrevious(at)
 				w.watchPrevious(mode == "fragments")
 				require.Less(t, w.expectDeletes(), largePreviousKeys)
 				w.expectPut("0b", 5)
@@ -167,22 +175,53 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 	}
 }
 
-// Two clients that do not read use up the memory for large responses. A third client still gets its response.
-func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
-	const size = largePreviousKeys * largePreviousBytes
-	w := largePrevious(t, Config{
-		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)), MaxWatchResponseBytes: 3 * size / 2,
+// tightPrevious is like largePrevious, but revision 4 barely fits in a response.
+func tightPrevious(t *testing.T) *watchRig {
+	t.Helper()
+	return largePrevious(t, Config{
+		Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0)),
+		MaxWatchResponseBytes: (largePreviousKeys + 1) * largePreviousBytes,
 	})
-	for stalled := 1; stalled <= 2; stalled++ {
-		stream, err := pb.NewWatchClient(dialNarrow(t, w.addr)).Watch(within(t))
-		require.NoError(t, err)
-		r := on("0", "1")
-		r.StartRevision, r.PrevKv = 4, true
-		require.NoError(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
-		held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) >= float64(stalled*size) }
-		require.Eventually(t, held, 20*time.Second, time.Millisecond)
+}
+
+// stallOnPrevious watches the deletion of the first n keys, and never reads the response. It returns when the server
+// holds that response in memory.
+func (w *watchRig) stallOnPrevious(n int) {
+	w.Helper()
+	held := func() int { return int(testutil.ToFloat64(w.server.metrics.largeWatchBytes)) }
+	want := held() + n*largePreviousBytes
+	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))
+	require.NoError(w, err)
+	r := on("0", fmt.Sprintf("%04d", n))
+	r.StartRevision, r.PrevKv = 4, true
+	require.NoError(w, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}))
+	require.Eventually(w, func() bool { return held() >= want }, 20*time.Second, time.Millisecond)
+}
+
+// Two clients that do not read use up the memory for previous values. A third client still gets its response.
+func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
+	for name, options := range map[string][]grpc.CallOption{"plain": nil, "compressed": {grpc.UseCompressor(gzip.Name)}} {
+		t.Run(name, func(t *testing.T) {
+			w := tightPrevious(t)
+			w.stallOnPrevious(largePreviousKeys)
+			w.stallOnPrevious(largePreviousKeys / previousShare)
+			var err error
+			w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(within(t), options...)
+			require.NoError(t, err)
+			w.watchPrevious(false)
+			require.Equal(t, largePreviousKeys, w.expectDeletes())
+			w.expectPut("0b", 5)
+		})
 	}
+}
+
+// A response in parts cannot shrink. If a compaction removes its previous values, the stream ends, and the client
+// receives no part of the revision.
+func TestPreviousValuesInPartsAreCompacted(t *testing.T) {
+	w := tightPrevious(t)
+	w.stallOnPrevious(largePreviousKeys)
+	w.compactAtPrevious(largePreviousKeys - 1)
 	w.watchPrevious(false)
-	require.Equal(t, largePreviousKeys, w.expectDeletes())
-	w.expectPut("0b", 5)
+	_, err := w.stream.Recv()
+	require.ErrorIs(t, err, errResponseChanged)
 }
