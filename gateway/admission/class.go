@@ -149,7 +149,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	}
 	writes := s.hasPut || s.hasDelete
 	switch {
-	case s.hasDelete && !s.hasPut && l.quotaReached():
+	case s.hasDelete && !s.hasPut && !s.hasList && l.quotaReached():
 		c.class = Exempt
 	case s.hasList && !writes:
 		c.class = Lists

@@ -49,7 +49,7 @@
 //
 // These requests are exempt:
 //   - health checks, and requests that an operator needs in an emergency
-//   - requests that free space, once the storage quota is reached
+//   - requests that free space, once the storage quota is reached (but not transactions that also list keys)
 //   - watches, lease keep-alives and snapshots, which are long-lived and are limited by their own handlers
 //
 // Traffic between members uses other listeners, and does not pass through this package.
@@ -63,9 +63,9 @@
 // # Processors
 //
 // Seats limit memory use and the length of the disk's queue, but not CPU time: Go's scheduler does not distinguish
-// classes. So wide lists (lists that take more than one seat) share half of the processors, with a minimum of one
+// classes. So wide lists (lists that take more than one seat) share GOMAXPROCS/2 threads, with a minimum of one
 // ([Visit.AcquireProcessor]). They also yield periodically. On machines with few processors, cmd/pebbledash/app doubles
-// GOMAXPROCS, so that the kernel's scheduler helps to share the CPU.
+// GOMAXPROCS. Wide lists can then use every processor, and the kernel's scheduler gives other requests their share.
 //
 // One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,
 // and did not make lease renewals measurably faster.

@@ -135,7 +135,9 @@ func New(cfg Config) (*Limiter, error) {
 		l.gates[Leases] = newGate(Leases.String(), leases, l.clock)
 		l.gates[Mutating] = newGate(Mutating.String(), max(1, n-leases), l.clock)
 	}
-	l.gates[Passwords] = newGate(Passwords.String(), max(1, runtime.GOMAXPROCS(0)/passwordShare), l.clock)
+	// GOMAXPROCS reflects a CPU quota, but on a small machine it exceeds the number of processors.
+	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
+	l.gates[Passwords] = newGate(Passwords.String(), max(1, processors/passwordShare), l.clock)
 	l.cpuSem = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
 	l.resources.Store(&map[string]*resource{})
 	for _, limit := range cfg.Resources {

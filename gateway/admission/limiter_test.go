@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http/httptest"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -174,6 +175,7 @@ func TestClasses(t *testing.T) {
 		{txn("/registry/pods/a", rangeOp(all("/registry/pods/"))), Lists, Lists},
 		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), rangeOp(get("/registry/pods/a"))), Mutating, Exempt},
 		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), putOp("/registry/pods/b")), Mutating, Mutating},
+		{txn("/registry/pods/a", deleteOp("/registry/pods/a"), rangeOp(all("/registry/pods/"))), Mutating, Mutating},
 		{&pb.TxnRequest{}, ReadOnly, ReadOnly},
 	} {
 		quota = false
@@ -183,6 +185,12 @@ func TestClasses(t *testing.T) {
 		call = l.classify("", c.req)
 		require.Equal(t, c.full, call.class, "%T %v, when the quota is reached", c.req, c.req)
 	}
+}
+
+// A member raises GOMAXPROCS on a small machine. That must not raise the limit on concurrent password checks.
+func TestPasswordSeats(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8 * runtime.NumCPU()))
+	require.EqualValues(t, max(1, runtime.NumCPU()/4), newLimiter(t, Config{}).gates[Passwords].limit)
 }
 
 func TestResources(t *testing.T) {
