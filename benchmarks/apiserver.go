@@ -21,8 +21,7 @@ import (
 const (
 	// renewalRate is the number of lease renewals per second in measureReads.
 	renewalRate = 50
-	// apiRate is the number of calls per second to kube-apiserver. The calls are a mix of reads and writes (see
-	// apiserver.Server.Mixed).
+	// apiRate is the number of calls per second to kube-apiserver.
 	apiRate = 200
 )
 
@@ -73,8 +72,7 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Add the start time to i, so that each run of callAt writes new values. If a value stayed the same,
-		// kube-apiserver would not write it to the store.
+		// Add the start time, so that each run writes new values. kube-apiserver skips a write that changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}
@@ -110,8 +108,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	// Start each read just after a lease renewal, because a busy cluster has writes between any two reads. Without the
-	// renewals, kube-apiserver's watch cache would often be up to date, and reads would not have to wait for it.
+	// Start each read just after a lease renewal, so that it has to wait for the watch cache, as in a busy cluster.
 	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {

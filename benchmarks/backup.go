@@ -20,12 +20,11 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery makes the benchmark rewrite every 101st key (about 1%) between two backups. The number is prime,
-// so that the rewritten keys are spread over all resources and namespaces.
+// backupEvery selects the keys that are rewritten between two backups: every 101st. A prime spreads them over all
+// resources and namespaces.
 const backupEvery = 101
 
-// followEvery selects the keys that are rewritten while "backup follow" is measured: every 11th key, which is
-// about 10% of them.
+// followEvery selects the keys that are rewritten during "backup follow": every 11th.
 const followEvery = 11
 
 // The columns of the backup table. Each step of the benchmark is a row.

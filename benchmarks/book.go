@@ -33,8 +33,7 @@ var (
 	perByte    = &metric{"written B/B"}
 )
 
-// sample holds the values that one run of a server contributes to a table row. A metric that was not measured has no
-// entry.
+// sample holds the values that one run of a server measured for a table row.
 type sample map[*metric]float64
 
 // sheet describes a table: its subject and its columns.
@@ -108,8 +107,7 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each server that has samples. The last server is the baseline: additional lines show each
-// other server's ratio to it.
+// writeRow prints a line for each server, and then each server's ratio to the last one.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

@@ -34,8 +34,7 @@ const (
 	bulkPoll = 20 * time.Millisecond
 	// bystanderInterval is the pause between two puts of the [bystander], a client that writes an unrelated key.
 	bystanderInterval = 5 * time.Millisecond
-	// bystanderTime is how long the [bystander] runs before the deletion, and again after it. The second period covers
-	// any work that the server defers.
+	// bystanderTime is how long the [bystander] runs before the deletion, and again after it to cover deferred work.
 	bystanderTime = 5 * time.Second
 	bulkTimeout   = time.Hour
 )
@@ -61,8 +60,7 @@ type bulk struct {
 	// leases is the number of leases that the keys are attached to.
 	leases int
 	run    func(ctx context.Context, kv pb.KVClient, keys int) error
-	// watched is set if a client watches the keys, as kube-apiserver does. The benchmark then waits until that client
-	// has received all events.
+	// watched is set if a client watches the keys. The measurement then lasts until it has received all events.
 	watched bool
 }
 
@@ -316,8 +314,7 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRene
 	}), nil
 }
 
-// waitBulk waits until all n leases have expired, and returns the approximate time of the first expiry. It calls
-// onFirstExpiry once, as soon as it sees that a lease has expired.
+// waitBulk waits until all n leases have expired, and returns the approximate time of the first expiry.
 func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry func()) (first time.Time, err error) {
 	onFirstExpiry = sync.OnceFunc(onFirstExpiry)
 	for {
@@ -414,7 +411,7 @@ func (b *bystander) reset() time.Duration {
 	return time.Duration(b.longestPut.Swap(0))
 }
 
-// storeMax sets v to max(v, d). The update is not atomic, so only one goroutine may call storeMax on a given v.
+// storeMax sets v to max(v, d). Only one goroutine may call it on a given v.
 func storeMax(v *atomic.Int64, d time.Duration) {
 	if int64(d) > v.Load() {
 		v.Store(int64(d))

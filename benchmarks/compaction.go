@@ -67,8 +67,7 @@ func runCompaction(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// randomValue returns the value for put number i. Each value has its own seed, so the values differ from each other and
-// cannot be compressed together.
+// randomValue returns the value for put number i. The values all differ, so they cannot be compressed together.
 func randomValue(i int) []byte {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], uint64(i))

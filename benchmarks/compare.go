@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// runCompare starts all servers, and runs each load against them. The servers are measured at the same time, or in
-// short alternating runs (see [schedule]). The reason is that a shared machine's speed changes from second to second.
-// With one long run per server, this noise would hide a difference of a few percent.
+// runCompare runs each load against all servers, at the same time or in short alternating runs. A shared machine's
+// speed varies too much to give each server one long run.
 func runCompare(ctx context.Context, turns []*turn) (err error) {
 	p := turns[0].plan
 	var servers []contender

@@ -171,8 +171,7 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// growGroups runs the same benchmark with the keys spread over more and more raft groups. etcd has only one group, so
-// it is measured once.
+// growGroups spreads the keys over more raft groups at each step. etcd has only one, so it is measured once.
 func growGroups(ctx context.Context, t *turn) error {
 	const resources = 15
 	numbers := []int{1, 2, 4, 8, resources}

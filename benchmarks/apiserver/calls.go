@@ -66,8 +66,7 @@ func (s *Server) Kubectl(ctx context.Context, _ int) error {
 	return nil
 }
 
-// Mixed cycles through five calls: it renews a lease, writes a pod's status, creates an event, reads a config map,
-// and changes a config map.
+// Mixed cycles through four kinds of writes and one read.
 func (s *Server) Mixed(ctx context.Context, i int) error {
 	switch n := i / 5; i % 5 {
 	case 0:

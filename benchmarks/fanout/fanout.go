@@ -43,8 +43,7 @@ type Config struct {
 	// Rate is the target number of puts a second.
 	Rate            int
 	Warmup, Measure time.Duration
-	// Watching is a callback that runs once all watchers exist. Begin and End run at the start and the end of the
-	// measurement.
+	// Watching is called once all watchers exist. Begin and End are called before and after the measurement.
 	Watching, Begin, End func() error
 }
 
@@ -175,8 +174,7 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 // follow counts the events on a watch stream until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
-	// Only one event in sampleInterval has its latency measured. Start the count at a random offset, so that some
-	// events are measured even if each stream receives fewer than sampleInterval events.
+	// Start at a random offset, or a stream with fewer than sampleInterval events would never be sampled.
 	seen := rand.Int64N(r.sampleInterval)
 	for {
 		if err := stream.RecvMsg(&m); err != nil {

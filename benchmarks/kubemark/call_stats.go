@@ -24,8 +24,7 @@ func newLedger() *ledger {
 	return &ledger{calls: map[string][]time.Duration{}, failures: map[string]int{}}
 }
 
-// add records a call. A conflict (HTTP 409) does not count as a failure, because any update can race with another
-// write.
+// add records a call. A conflict is not a failure, because any update can race with another write.
 func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
