@@ -60,8 +60,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("the store needs no defragmentation; Defragment only waits until the last compaction has finished")
 	})
-	// To recover from a NOSPACE alarm, scripts call Compact and Defragment, and then disarm the alarm. Wait here for
-	// the compaction to finish, so that it has freed space before the alarm is disarmed.
+	// Scripts that recover from NOSPACE disarm the alarm after Defragment, so the space must be free by then.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}

@@ -25,8 +25,7 @@ const maxClientVersions = 32
 // maxClientVersionLen bounds the length of a client_api_version value. A longer value is counted as "other".
 const maxClientVersionLen = 32
 
-// serverMetrics are the metrics of client traffic, with etcd's names where etcd has them. Counters are
-// looked up once, when the server starts.
+// serverMetrics are the metrics of client traffic, with etcd's names where etcd has them.
 type serverMetrics struct {
 	methods map[string]*methodMetrics
 
@@ -56,8 +55,7 @@ type methodMetrics struct {
 	request *requestSeconds
 	// readOnlyTxn measures the duration of read-only transactions, separately from other transactions.
 	readOnlyTxn *requestSeconds
-	// resources holds a counter for each resource, indexed by its number in [route.Resources]. It is nil for a method
-	// whose requests have no keys.
+	// resources holds a counter for each resource in routed. It is nil if the method's requests have no keys.
 	resources []prometheus.Counter
 	routed    *route.Resources
 }

@@ -25,26 +25,24 @@ const (
 // ErrClosed is returned by Trusted and Untrusted after Shutdown.
 var ErrClosed = errors.New("gateway: the server has stopped")
 
-// A Loopback holds two in-memory gRPC connections from a server to itself. [Loopback.Trusted] is for calls whose
-// metadata the server has written itself. [Loopback.Untrusted] is for calls whose metadata comes from a client.
+// A Loopback holds two in-memory gRPC connections from a server to itself, one trusted and one untrusted.
 type Loopback struct {
 	serve   func(net.Listener)
 	options []grpc.DialOption
 
-	// callers maps a caller ID (the metadata value for callerKey) to the original caller's *peer.Peer. An entry exists
-	// only while the original call runs.
+	// callers maps a caller ID to the *peer.Peer of the original call, while that call runs.
 	callers    sync.Map
 	lastCaller atomic.Uint64
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns holds the open connections: conns[true] for [Loopback.Trusted], and conns[false] for [Loopback.Untrusted].
+	// conns holds the open connections. The key is true for the trusted one.
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }
 
-// New returns a Loopback. Its trusted and untrusted connections each dial an in-memory listener of their own. serve is
-// called once for each listener, and must start a goroutine that serves it with [Credentials].
+// New returns a Loopback. serve is called with the listener of each connection, and must start a goroutine that serves
+// it with [Credentials].
 func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }
@@ -125,8 +123,7 @@ type authInfo struct {
 // AuthType implements credentials.AuthInfo.
 func (authInfo) AuthType() string { return "loopback" }
 
-// Credentials returns the transport credentials for the gRPC server that serves a Loopback. The credentials
-// reject any connection that does not come from a Loopback.
+// Credentials returns server credentials that accept only connections from a Loopback.
 func Credentials() credentials.TransportCredentials {
 	return serverCredentials{insecure.NewCredentials()}
 }

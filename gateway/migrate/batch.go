@@ -18,19 +18,16 @@ import (
 const (
 	// batchBytes is the target size of a batch. A single large revision may exceed it.
 	batchBytes = 4 << 20
-	// messageBytes is the target size of each message of a batch, chosen to fit a server's default limit. A single
-	// large change may exceed the target.
+	// messageBytes is the target size of each message of a batch. It fits a server's default limit.
 	messageBytes = 1 << 20
 	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// lostTTL is the fallback TTL, in seconds. It is used if an old version of a key names a lease that the source no
-	// longer has.
+	// lostTTL is the TTL, in seconds, of a lease that an old version names but the source no longer has.
 	lostTTL = 3600
-	// spreadRevisions is used in the advice for a revision that is too large to migrate: compact the source at that
-	// revision plus spreadRevisions. The migration is free to use compacted revision numbers (see [gap]). So it can
-	// then split one huge deletion over this many revisions.
+	// spreadRevisions is how far beyond an oversized revision the operator is told to compact the source. The resulting
+	// [gap] has room to spread a huge deletion over several revisions.
 	spreadRevisions = 100
 )
 
@@ -57,8 +54,7 @@ type batch struct {
 	unacked   int
 	// subs is the next unused sub-revision within revision lastAdded.
 	subs int64
-	// gapEnd is the last revision of the [gap] being filled, if any. A gap is a range of revisions that the source
-	// compacted before the destination received them.
+	// gapEnd is the last revision of the [gap] being filled, if any.
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
@@ -66,7 +62,7 @@ type batch struct {
 	sent []sentBatch
 	// sentLeases holds the leases that were sent to the destination.
 	sentLeases map[int64]bool
-	// ttls maps lease IDs to the TTLs found in the snapshot. The source cluster is asked for the TTLs of other leases.
+	// ttls maps lease IDs to the TTLs found in the snapshot.
 	ttls map[int64]int64
 }
 
@@ -167,8 +163,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once its lease grants and revocations fill one message. A batch can be split into several
-// messages, but all grants and revocations must go into the first message.
+// flushLeases sends the batch once its grants and revocations fill a message. They must all fit into the batch's first
+// message.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -186,8 +182,7 @@ func (b *batch) flush(context.Context) error {
 	if b.isEmpty() {
 		return nil
 	}
-	// The revisions in a [gap] lack some of the source's changes, so compact these revisions before clients can read
-	// them. A gap can take several batches to fill. Each batch can compact only up to its own last revision.
+	// The revisions in a [gap] are incomplete, so compact them before clients can read them.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}
@@ -218,10 +213,8 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response from the destination.
-//
-// After a failed stream.Send, pass that error as sendErr. receive then reads until stream.Recv fails too, because Recv
-// reports the real cause.
+// receive reads one response from the destination. If sendErr is set, it reads until the stream fails, because only
+// Recv reports why a Send failed.
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()

@@ -100,20 +100,18 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 }
 
 const (
-	// connectLimit is the timeout for connecting to a member while there are other URLs left to try. It is shorter than
-	// gRPC's default of 20 s, because time spent in [Finish] is downtime for the cluster's clients.
+	// connectLimit is the connect timeout while other URLs remain to be tried. It is short because time spent in
+	// [Finish] is downtime.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the migration attempt fails.
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
 	answerLimit = 2 * time.Minute
-	// scanLimit is used instead of answerLimit when the member must read its whole store before it answers. That
-	// applies to Hash, HashKV, and the first message of a snapshot.
+	// scanLimit replaces answerLimit for hashes and snapshots, for which a member first reads its whole store.
 	scanLimit = 30 * time.Minute
 )
 
-// errSilent means that a member's stream has timed out. The error's status code counts as transient (see isTransient).
-// So the migration tries again, with a different combination of source and destination member.
+// errSilent means that a member's stream has timed out. It is transient, so the migration tries again.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
@@ -125,8 +123,7 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	// Repeating one call is cheaper than letting the whole migration attempt fail. A failed attempt discards the queue
-	// of watched changes (see spool), and may require a new snapshot.
+	// Repeating a call is cheaper than failing the attempt, which may cost a new snapshot.
 	for n := 1; ; n++ {
 		err := restoreCode(call(ctx, method, req, reply, conn, opts...))
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {
@@ -220,8 +217,7 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 
 // compacted returns the cluster's compacted revision if that is greater than the given revision, and 0 otherwise.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
-	// First try a cheap read, which shows whether the given revision is compacted. If it is, open a watch, because only
-	// a watch reports the cluster's compacted revision.
+	// Only a watch reports the compacted revision. Try a cheap read first, to see whether a watch is needed.
 	revision = max(revision, 1)
 	_, err := c.kv.Range(ctx, &pb.RangeRequest{Key: []byte{0}, Revision: revision, CountOnly: true})
 	if !isCompacted(err) {

@@ -41,9 +41,8 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// The mismatch may be harmless. Restoring etcd with --bump-revision stores a dummy KeyValue with an empty key.
-		// etcd hashes the dummy, but clients cannot see it, so it is not migrated. Hash a snapshot of the source, and
-		// leave the dummy out.
+		// The mismatch may be harmless. An etcd restored with --bump-revision hashes a dummy KeyValue, which is not
+		// migrated. Hash a snapshot of the source without it.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}
@@ -60,8 +59,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 // sameCompaction reports whether two compacted revisions are equal. All values up to 1 mean that nothing is compacted.
 func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
-// hashSnapshot downloads a new snapshot from the source, and returns its hash at the given revision. The hash is
-// comparable to the result of the destination's HashKV.
+// hashSnapshot computes HashKV at the given revision from a new snapshot of the source.
 func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
 	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()
@@ -81,9 +79,8 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: at exactly the compacted revision, HashKV hashes the data from before the compaction. The destination might
-	// never have held that data. So ask for the current hash instead. The check below makes sure that the cluster is
-	// still at the wanted revision.
+	// NB: at exactly the compacted revision, HashKV hashes the data from before the compaction, which the destination
+	// might never have held. Ask for the current hash instead.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -109,8 +106,7 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination first. A lease ends there only after it has ended at the source. So if the second read
-		// still finds the lease at the source, the first read should have found it at the destination.
+		// Read the destination first, or a lease that ends between the two reads would seem to be missing there.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

@@ -22,8 +22,7 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed at the revision in FinishResult.Compared. The final revision can
-	// be higher, because a lease that expires after the comparison deletes keys.
+	// Hash is the hash of both clusters at revision Compared. Revision can be higher if a lease has expired since.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -57,8 +56,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// Fail, unless the error only means that a response was lost. In that case one attempt finished the migration but
-	// got no response, and the next attempt got ErrFinished.
+	// ErrFinished is not a failure if an earlier attempt finished the migration and its response was lost.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}
@@ -90,9 +88,8 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls the check function with each member of the source in turn, until one call succeeds. It tries each
-// member only once, because the operator may have shut the source down permanently. The revision argument is the
-// migration's final revision, and appears only in the error message.
+// checkSource calls check with each member of the source until one call succeeds. It tries each member only once,
+// because the source may have been shut down for good.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)
@@ -123,8 +120,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the source's users before the destination catches up, because the fetch may need a slow snapshot download.
-	// Fetching them afterwards would delay the clients that are waiting to switch to the destination.
+	// Fetch the users before catching up. That may take a snapshot download, which would otherwise delay the clients'
+	// switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -178,8 +175,7 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// The Finish RPC succeeds only if it names the destination's current revision. A concurrent [Run] may still advance
-	// that revision, for example by mirroring a lease expiry. In that case, retry with the new revision.
+	// Finish must name the destination's current revision. Retry if a concurrent [Run] has advanced it.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err
@@ -241,8 +237,8 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	return u, err
 }
 
-// Status returns the progress of the migration at the destination. It tries each of the destination's URLs at most
-// once. Errors from the server are gRPC status errors; the code Unimplemented means that the server is not Pebbledash.
+// Status returns the progress of the migration at the destination. It fails with the gRPC code Unimplemented if the
+// server is not Pebbledash.
 func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
 	c, st, err := firstAnswering(ctx, to)
 	if err == nil {
@@ -263,8 +259,7 @@ func Abort(ctx context.Context, to Endpoint) error {
 	return err
 }
 
-// firstAnswering tries the members in order, and connects to the first one that reports its status. Each attempt times
-// out after memberTimeout, but the attempt on the last member is limited only by ctx.
+// firstAnswering connects to the first member that reports its status.
 func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
 	for n := range len(e.URLs) - 1 {
 		bounded, cancel := context.WithTimeout(ctx, memberTimeout)

@@ -22,21 +22,15 @@ const (
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A newer snapshot of the source does not record which keys were deleted during the gap. So the migration fills the gap
-// in these steps:
+// A snapshot does not record which keys were deleted during the gap. So the migration deletes the keys that only the
+// destination has, in the gap's first revisions. It then compacts the destination at gap.end, which drops these
+// tombstones and leaves both clusters with the same versions.
 //
-//  1. It finds the keys that are in the destination but not in the snapshot.
-//  2. It generates a deletion for each of these keys, and adds the deletions to the gap's first revisions.
-//  3. Just before the gap ends, it repeats steps 1 and 2, in case some deletions were lost (see gap.replan).
-//  4. It compacts the destination at the source's compacted revision. That drops the generated deletions, and leaves
-//     both clusters with the same key versions.
-//
-// Invariant: all deletions are added before any revision above gap.end. So an interrupted migration still sees the gap
-// when it resumes, and deletes the remaining keys.
+// Invariant: all deletions are added before any revision above gap.end, so that an interrupted migration still sees the
+// gap when it resumes.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps the keys in the source's snapshot to their mod revisions at the end of the gap. The
-	// destination's other keys must be deleted. gap.replan sets the map to nil after step 3.
+	// snapshotKeys maps the snapshot's keys to their mod revisions at the end of the gap. It is nil after replan.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
 	toDelete    []string
@@ -47,8 +41,7 @@ type gap struct {
 	end int64
 }
 
-// findGap returns the range of revisions that the source compacted before the destination received them. This [gap] may
-// be empty. findGap also schedules the deletion of keys that are in the destination but not in the source's snapshot.
+// findGap returns the [gap] between the destination and the snapshot, with its deletions planned. It may be empty.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -89,8 +82,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	return g, nil
 }
 
-// plan schedules the deletion of the keys that the destination has but the snapshot lacks. The true revisions of these
-// deletions are unknown. So the deletions are spread over the revisions of the [gap], from g.nextRev on.
+// plan schedules the deletion of the keys that the destination has but the snapshot lacks.
 func (g *gap) plan(have map[string]int64) {
 	g.toDelete = nil
 	for key := range have {
@@ -99,14 +91,12 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// The planned deletions create tombstones that the source does not have, so the tombstones must not stay in the
-	// destination. The final compaction drops only those below g.end. Delete enough keys in each revision to finish
-	// below g.end, if possible.
+	// Finish below g.end if possible, so that the final compaction drops the tombstones. The source does not have them.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds to the batch the deletions that are planned for revisions below the given one (see [gap]). Call it
-// before adding the changes of each revision.
+// advance adds the deletions planned before the given revision to the batch. Call it before adding that revision's
+// changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -116,11 +106,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan recovers lost deletions. A delayed batch or a second migration may have written the same revisions first. The
-// destination then skips this migration's changes at those revisions, including the deletions.
-//
-// replan brings the destination up to revision-1, lists its keys, and plans the remaining deletions. The new plan
-// starts at the given revision.
+// replan plans the remaining deletions anew, from the given revision on. Some deletions may have been lost, because the
+// destination skips revisions that a delayed batch or a second migration has already written.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
@@ -142,8 +129,7 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds planned deletions to the batch. Their true revisions are unknown, so it puts a share of them into
-// each successive revision of the [gap]. It stops before the given revision.
+// deleteBefore adds planned deletions to the batch, and stops before the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))
