@@ -26,15 +26,13 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
-	// If the lock expires, other processes can add backups while Prune runs. Prune does not damage these backups,
-	// whatever the clocks show:
+	// Another process can add a backup if the lock expires. That backup is safe, whatever the clocks show:
 	//
-	//  1. Prune lists the repository, and then takes the lock. Prune gives up if a backup is running, or has finished
-	//     between these two steps. So any new backup begins after the listing.
-	//  2. A new backup may reuse the files of the newest listed backup. Prune keeps these files.
-	//  3. The new backup's own files have a recent [File.Generation] in their names. Prune keeps them too.
+	//  1. It began after our listing, or listAndLock would have failed.
+	//  2. It may reuse the files of the newest listed backup, which Prune keeps.
+	//  3. Its own files have a recent [File.Generation], so Prune keeps them too.
 	//
-	// TestFrozenPrune freezes Prune before each of its requests to the repository's storage.
+	// See TestFrozenPrune.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -102,26 +100,22 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	return c, stored, lock, nil
 }
 
-// isCurrent reports whether the named object in files/ was written after the newest backup was added. The
-// [File.Generation] in the name shows this. Prune keeps such an object, because a backup in progress may use it.
+// isCurrent reports whether the named file was written after the newest backup was added. A backup in progress may need
+// such a file.
 func (c *Catalog) isCurrent(name string) bool {
 	_, generation, ok := strings.Cut(name, generationSeparator)
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
 }
 
-// checkPrunable returns an error if a Prune might remove something that is needed. The given map holds the size of
-// each file under the repository's files/ directory, by name.
+// checkPrunable returns an error if a Prune might remove something that is needed.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
-		// A manifest was listed, but could not be found when it was read. Do not prune: the manifest may still
-		// exist, and then its files are needed.
+		// A listed manifest was not found. It may still exist, and then its files are needed.
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// A backup with an unreadable manifest may be valid, and only need another encryption key or a newer release.
-		// So refuse to prune if the retention rules might keep such a backup. The backup's ID gives its place in the
-		// order, but not the age that the time-based rules need. Pruning is thus safe only if rule.Last is the sole
-		// rule, and at least rule.Last readable backups are newer.
+		// An unreadable backup may only need another key or a newer release, so refuse to prune if the rule might keep
+		// it. Its age is unknown, so any time-based rule might.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -130,8 +124,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if len(c.Backups) == 0 {
 		return nil
 	}
-	// Refuse to prune if a file of the newest backup is missing. The older backups may then be the only ones that
-	// can be restored.
+	// If the newest backup is incomplete, the older ones may be the only ones that can be restored.
 	newest := c.Backups[len(c.Backups)-1]
 	for _, f := range newest.allFiles() {
 		if _, ok := stored[f.object()]; !ok {
@@ -141,15 +134,12 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the [Segment] files that Prune may remove. needsSegments[id] is true if the segments that
-// follow backup id must stay (see [Retention.keeps]).
+// unneededSegments returns the segments that Prune may remove. needsSegments is the result of [Retention.keeps].
 func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
-	// Orphaned segments have no backup left in their [Line]. A future backup cannot use them either, because a restore
-	// replays only segments that are newer than its backup.
+	// Even a future backup cannot use the orphans: a restore replays only segments newer than its backup.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Find the oldest backup that still needs its segments (files of changes). Segments older than this backup can
-		// be removed.
+		// Keep only the segments after the oldest backup that needs them.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return needsSegments[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

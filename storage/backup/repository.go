@@ -68,8 +68,8 @@ const (
 	maxLabelBytes   = 64 << 10
 )
 
-// MismatchError means that a directory or bucket cannot be opened as a repository: it holds unrelated files, its
-// REPOSITORY file is damaged or too new, or Config.Key does not match. Retrying does not help.
+// MismatchError means that the store is not a usable repository, or that Config.Key does not match. Retrying does not
+// help.
 type MismatchError struct{ error }
 
 // Open opens an existing repository.
@@ -199,8 +199,7 @@ func (r *Repository) initialize(ctx context.Context) error {
 			"choose an empty directory or prefix", name)}
 	})
 	if hasLabel && err == nil {
-		// The REPOSITORY file exists after all: another writer has just created it, or the store wrongly reported it as
-		// missing. Do not overwrite it, because that could change the repository's encryption key.
+		// The label exists after all. Overwriting it could change the repository's encryption key.
 		return r.readLabel(ctx)
 	}
 	l := label{Format: plainFormat}

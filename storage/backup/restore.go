@@ -39,8 +39,7 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 	return engine.SyncDir(to, dir)
 }
 
-// readFile passes the content of f to fn, which must read all of it. readFile then checks the file's size and
-// checksum.
+// readFile passes the content of f to fn, and then checks its size and checksum. fn must read to the end.
 func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
 	name, opened := r.nameOf(f.object()), false
 	err := r.get(ctx, f.object(), func(in io.Reader) error {
@@ -78,8 +77,7 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
-// Restore turns a backup's Pebble checkpoint into the state of a new member. Before running a Restore, copy the
-// checkpoint out of the repository with Repository.Copy.
+// Restore turns the checkpoint written by [Repository.Copy] into the state of a new member.
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
@@ -134,14 +132,12 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 
 // Source returns a string that identifies the restored state. Call it after Run.
 //
-// The string is part of the protocol between members. Two restored members compare their strings, and refuse to connect
-// if the strings differ.
+// The string is part of the peer protocol: restored members refuse to connect if their strings differ.
 func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Two restores can reach the same state from different segments, and Source must then return the same string for
-	// both. So describe the state by checksums of its leases and users, not by the names of the segments.
+	// Use checksums, not segment names: two restores can reach the same state from different segments.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -159,8 +155,7 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 	return err
 }
 
-// advance applies the given incremental backups. It then applies p.Segments, which hold the changes that
-// "backup follow" has stored.
+// advance applies the given incremental backups, and then p.Segments.
 func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
 	r := rs.Repository
 	leases, err := storedLeases(rs.DB)
@@ -171,8 +166,7 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Fallback leases make up for lease changes that a restore misses (see leaseSet.fallback). Incremental backups
-		// are applied whole and in order, so the fallbacks from the previous backup are no longer needed.
+		// Increments are applied whole and in order, so the earlier fallback leases are no longer needed.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -226,9 +220,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// A cluster that was restored or replaced reuses revision numbers (see [Mark]). So check that the change set and
-	// the restored state agree on the checksum of from.Revision. If the set starts right after that revision,
-	// head.After has the checksum. Otherwise the set contains the revision, and the checksum is computed below.
+	// A restored or replaced cluster reuses revision numbers. So check that the change set and the restored state agree
+	// on the checksum of from.Revision.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -12,14 +12,11 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback supplies a restored key's lease if that lease is missing from leaseSet.live. The map collects the leases
-	// that change sets mention or remove. The restore clears the map before applying each incremental backup.
-	//
-	// A key's lease can be missing from leaseSet.live in three cases:
-	//   - The restore stops in the middle of a [Segment].
+	// fallback holds the leases that change sets mention or remove. It supplies a key's lease if live lacks it, which
+	// can happen when:
+	//   - The restore stops in the middle of a segment.
 	//   - The lease was revoked while the member was producing the last change set.
-	//   - The restore skipped the segment that granted the lease. A grant adds no revision, so only the segment's time
-	//     gives its order, and clocks can differ (see [ChangesHead.OrderedAfter]).
+	//   - Clock skew made the restore skip the segment with the grant (see [ChangesHead.OrderedAfter]).
 	fallback map[int64]mvcc.Lease
 }
 
@@ -38,8 +35,7 @@ func newLeaseSet(initial []mvcc.Lease) *leaseSet {
 	return s
 }
 
-// apply applies the lease changes of a complete change set. If allLeases is true, the leases in changes replace all
-// live leases.
+// apply applies the lease changes of a complete change set. If allLeases is true, they replace all live leases.
 func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	if allLeases {
 		maps.Copy(s.fallback, s.live)

@@ -8,14 +8,12 @@ import (
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it. Prune always keeps the
 // newest backup, and the backup that "restore latest" would use.
 type Retention struct {
-	// Last is the number of recent backups to keep. Prune also keeps the data needed to restore to any point after the
-	// oldest of them.
+	// Last is the number of recent backups to keep. Every point since the oldest of them stays restorable.
 	Last int
-	// Within is the length of the period in which every point in time must stay restorable. The period ends at the
-	// newest backup.
+	// Within is the period before the newest backup in which every point stays restorable.
 	Within time.Duration
-	// Hourly is the number of hours for which Prune keeps one backup, the last of the hour. Prune chooses the most
-	// recent hours that have a backup. Daily and Weekly do the same for days and weeks.
+	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
+	// and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
@@ -24,9 +22,8 @@ const minInterval = time.Hour
 
 // nextSteadyTime returns the steady time of a backup that is added now, and the time since the previous backup.
 //
-// If retention measured ages by the wall clock, a clock jump or a long pause could expire all backups at once. So it
-// measures them in steady time, which advances by at most expectedInterval per backup. Pass 0 as expectedInterval if
-// backups follow no schedule.
+// Retention measures ages in steady time, so that a clock jump or a long pause cannot expire all backups at once.
+// Steady time advances by at most expectedInterval per backup. Pass 0 if there is no schedule.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -40,8 +37,7 @@ func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Dur
 	return previous.steadyTime().Add(min(interval, expectedInterval)), interval
 }
 
-// keeps returns a map whose keys are the IDs of all backups to keep. A value is true if the [Segment] files after that
-// backup must be kept too.
+// keeps returns the IDs of the backups to keep. An ID maps to true if the segments after that backup must stay too.
 func (rule Retention) keeps(c *Catalog) map[string]bool {
 	kept := map[string]bool{}
 	if len(c.Backups) == 0 {
@@ -62,23 +58,21 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Stop at the first backup that neither rule.Last nor rule.Within needs. For rule.Within, test the age of the
-		// next newer backup instead of m's age. For example, restoring any point in the last 24 hours needs one backup
+		// Test the age of the next newer backup, not of m: restoring any point in the last 24 hours needs one backup
 		// that is at least 24 hours old.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Keep the last backup of each [Line]: it may be the final copy of a cluster that was lost. But let that backup
-	// expire once it is older than all the backups chosen above.
+	// The last backup of a line may be the final copy of a lost cluster. Keep it until it is older than all the backups
+	// chosen above.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Every change since the backup windowStart must stay restorable. Another [Line] may have such changes too, and
-		// they can be applied only to a backup of that line. So keep that line's last backup before windowStart.
+		// If another line has changes since windowStart, keep the backup needed to restore them.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {
@@ -88,8 +82,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// Keep the backup that "restore latest" would use. It is not always the most recent backup, which may hold stale
-	// data from a lagging member.
+	// Keep the backup that "restore latest" would use. It need not be the newest, which may be from a lagging member.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

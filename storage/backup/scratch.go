@@ -97,8 +97,8 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// Keys calls fn for each existing key in span, group by group. It skips the keys that the filter rejects. The Version
-// is valid only during the call.
+// Keys calls fn for each existing key in span that filter accepts, group by group. The Version is valid only during the
+// call.
 func (r *Restored) Keys(ctx context.Context, span mvcc.Span, filter func(key []byte) bool, fn func(*mvcc.Version) error) error {
 	stores, err := r.stores()
 	var last []byte

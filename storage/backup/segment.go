@@ -26,8 +26,7 @@ type Segment struct {
 	Size int64
 }
 
-// segmentLayout is the format of a segment's file name. Its arguments are Segment.To, Segment.Time in Unix
-// milliseconds, and Segment.After. It is part of the file format.
+// segmentLayout is the layout of a segment's file name. It is part of the file format.
 const segmentLayout = "%019d-%d-%d"
 
 func (s Segment) object() string {
@@ -44,7 +43,7 @@ func parseSegment(name string, size int64) (s Segment, ok bool) {
 // lineLength is the number of hexadecimal digits that [LineName] returns.
 const lineLength = 12
 
-// LineName hashes seed into a name for a [Line], one unbroken sequence of a cluster's revisions.
+// LineName hashes seed into a name for a [Line].
 func LineName(seed string) string {
 	sum := sha256.Sum256([]byte(seed))
 	return hex.EncodeToString(sum[:lineLength/2])
@@ -54,8 +53,7 @@ func isLine(name string) bool {
 	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
 }
 
-// Segments lists the [Segment] files of the named [Line], sorted by last revision (Segment.To) and then by time. An
-// empty name selects all lines.
+// Segments lists the segments of a line, sorted by To and then by Time. An empty name selects all lines.
 func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
 	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
 		if s, ok := parseSegment(name, size); ok {
@@ -72,8 +70,7 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest revision that is stored for a [Line]. It considers the line's intact segments
-// and the backup m, which may be nil. If there are none, it returns the zero Mark.
+// Tip returns the newest [Mark] among the line's intact segments and the backup m, or the zero Mark. m may be nil.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -107,8 +104,8 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 
 // OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// A segment that changes only leases ends at the same revision as its predecessor, so its time decides its order.
-	// If the member's clock is behind, the segment would sort too early, and a restore would skip it.
+	// A segment that changes only leases adds no revision, so its time decides its order. If the member's clock is
+	// behind, a restore would skip the segment.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

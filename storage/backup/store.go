@@ -38,8 +38,8 @@ type Upload interface {
 	Abort()
 }
 
-// LockPurpose is the purpose of a lock. ToPrune conflicts with ToPrune and ToCreate. If the repository is a directory
-// rather than a bucket, ToPrune also conflicts with ToRead, and ToCreate with ToCreate.
+// LockPurpose is the purpose of a lock. ToPrune conflicts with ToPrune and ToCreate. In a directory, ToPrune also
+// conflicts with ToRead, and ToCreate with itself.
 type LockPurpose string
 
 // These are the purposes for which a repository can be locked. Adding a [Segment] needs no lock.

@@ -9,13 +9,11 @@ import (
 	"syscall"
 )
 
-// maxAnswerBytes limits the size of an XML response from S3. One page of a bucket listing is at most about a megabyte.
+// maxAnswerBytes limits the size of an XML response. A page of a listing takes up to about a megabyte.
 const maxAnswerBytes = 64 << 20
 
-// wholeAnswers is a RoundTripper that checks each XML response before minio-go sees it.
-//
-// S3 may send status 200 with a body that is an error or a truncated document. minio-go does not retry such a request,
-// and mistakes the error for the end of a listing. So wholeAnswers changes the status of such a response to 500.
+// wholeAnswers is a RoundTripper that changes status 200 to 500 if the XML body is an error or is truncated. Otherwise
+// minio-go would not retry, and would mistake the error for the end of a listing.
 type wholeAnswers struct{ http.RoundTripper }
 
 func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {

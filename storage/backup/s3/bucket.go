@@ -22,8 +22,7 @@ import (
 const Scheme = "s3://"
 
 const (
-	// maxAttempts limits the number of attempts for one request. Even if half of all attempts fail, only one request
-	// in a million runs out of attempts.
+	// maxAttempts limits the attempts per request. If half of all attempts fail, one request in a million does.
 	maxAttempts = 20
 	// silenceLimit is how long the bucket may take to begin or to continue a response.
 	silenceLimit = 30 * time.Second
@@ -45,8 +44,7 @@ type Config struct {
 	Region string
 	// RootCAs verifies the endpoint's certificate. If it is nil, the system's roots are used.
 	RootCAs *x509.CertPool
-	// PathStyle selects path-style URLs, in which the bucket's name is part of the path and not of the host name. If
-	// PathStyle is false, minio-go chooses the style based on the endpoint.
+	// PathStyle puts the bucket's name in the URL's path instead of its host. If it is false, minio-go chooses.
 	PathStyle bool
 	// Getenv reads the AWS_ variables that select credentials.
 	Getenv func(string) string
@@ -132,8 +130,7 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 
 var errSilent = errors.New("the bucket has stopped responding")
 
-// cancelWhenSilent cancels ctx if the bucket is silent for the given time. It returns the running timer, which the
-// caller must reset whenever the bucket responds.
+// cancelWhenSilent returns a timer that cancels ctx after limit. The caller must reset it whenever the bucket responds.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {

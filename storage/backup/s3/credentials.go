@@ -17,9 +17,8 @@ import (
 // roleLimit is the timeout of an HTTP request for the credentials of an AWS IAM role.
 const roleLimit = 10 * time.Second
 
-// A chain looks for credentials in the same order as Amazon's SDKs: environment variables, web identity, shared files,
-// the container's role, the instance's role. minio-go has a similar type, but that type drops all errors and continues
-// without credentials.
+// A chain looks for credentials in the same order as Amazon's SDKs. It replaces minio-go's chain, which drops all
+// errors and continues without credentials.
 type chain struct {
 	getenv  func(string) string
 	current credentials.Provider

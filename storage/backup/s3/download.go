@@ -51,8 +51,7 @@ func (d *download) request() error {
 			return fmt.Errorf("%s: %w", d.key, fs.ErrNotExist)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			// The missing file is a credentials file, not the object. Drop fs.ErrNotExist from the error chain, so that
-			// the caller does not confuse the two.
+			// A credentials file is missing, not the object. Hide fs.ErrNotExist from the caller.
 			return errors.New(err.Error())
 		}
 		return err

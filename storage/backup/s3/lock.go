@@ -15,19 +15,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// A lock is an object named "locks/<use>-<random>". Its holder rewrites it periodically. A process first writes its own
-// lock, and then lists all locks. So if two processes lock at the same time, at least one of them sees the other's
-// lock. The age of a lock is measured by the bucket's clock, so the clocks of the writers do not matter.
+// A lock is an object named "locks/<use>-<random>", which its holder rewrites periodically. A process writes its own
+// lock and then lists all locks, so if two processes race, at least one sees the other. A lock's age is measured by the
+// bucket's clock.
 //
-// A process that is frozen for longer than lockLife loses its lock. The lock's Err method usually reports the loss.
-// [backup.Repository.Prune] is safe even if the loss goes unnoticed; its comment explains why.
+// A process that freezes for longer than lockLife loses its lock, and might not notice. [backup.Repository.Prune] is
+// safe even then.
 const (
 	locksName = backup.LocksName
 	// lockRefresh is the interval between two writes of a lock.
 	lockRefresh = 15 * time.Second
 	// lockTrust is how long the holder considers its lock valid after writing it.
 	lockTrust = time.Minute
-	// removeLimit is the timeout of [Bucket.Remove], which deletes objects from the bucket.
+	// removeLimit is the timeout of [Bucket.Remove].
 	removeLimit = time.Minute
 	// lockLife is how long other processes consider a lock valid after it was written.
 	lockLife = 3 * time.Minute
@@ -93,8 +93,7 @@ func (l *lock) write(ctx context.Context) error {
 	if err := l.b.putSmall(ctx, l.b.prefix+l.name, []byte("\n")); err != nil {
 		return err
 	}
-	// Check again, because the lock may have expired during the write. An expired lock cannot be renewed: another
-	// process may have locked the repository meanwhile.
+	// Check again. If the lock expired during the write, another process may have locked the repository.
 	if err := l.Err(); err != nil {
 		return err
 	}
@@ -130,11 +129,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// Our own lock's timestamp serves as the bucket's current time. Another lock has expired if it is more than
-		// lockLife older. The same goes if it is that much newer, because the bucket's clock may have been set back.
-		//
-		// But a lock that was renewed since firstListing has a live holder, whatever its timestamp. Such a lock can be
-		// much newer than ours if our process froze after writing our lock.
+		// A lock far in the future has expired too, because the bucket's clock may have been set back. But a lock
+		// renewed since firstListing is live, whatever its timestamp: we may have frozen after writing ours.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -13,15 +13,13 @@ import (
 )
 
 const (
-	// partBytes is the size of each part of a multipart upload. S3 allows 10,000 parts, so an object can hold
-	// at most 156 GiB.
+	// partBytes is the part size of a multipart upload. S3 allows 10,000 parts, or 156 GiB per object.
 	partBytes = 16 << 20
 	// abortLimit is the time limit for the request that aborts an upload.
 	abortLimit = 5 * time.Second
 )
 
-// upload implements backup.Upload. It buffers each part in memory, so that a failed request can be repeated. An object
-// that fits in one part takes only one request.
+// upload implements backup.Upload. It buffers each part in memory, so that a failed request can be repeated.
 type upload struct {
 	ctx  context.Context //nolint:containedctx // Write has no context.
 	b    *Bucket
