@@ -25,22 +25,20 @@ var classNames = [numClasses]string{"exempt", "leases", "mutating", "readonly", 
 
 func (c Class) String() string { return classNames[c] }
 
-// kvService is the prefix of the KV service's method names. Calls to other services are exempt from the limits, except
-// for the request types that Limiter.classify lists.
+// kvService is the prefix of the KV service's method names.
 const kvService = "/etcdserverpb.KV/"
 
 // call holds the properties of a request that the limiter needs.
 type call struct {
 	class Class
 	key   []byte
-	// list is the request itself if that is a RangeRequest with a non-empty RangeEnd. Otherwise list is nil.
+	// list is set if the request is a RangeRequest with a RangeEnd.
 	list *pb.RangeRequest
 	// txn is set if the request is a transaction that reads key ranges.
 	txn *pb.TxnRequest
 }
 
-// classify determines a request's priority level ([Class]) and the etcd key that it accesses. It is cheap and allocates
-// nothing.
+// classify determines a request's class and key. It does not allocate.
 func (l *Limiter) classify(method string, req any) call {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
@@ -69,8 +67,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// Each time kube-apiserver renews its own key under masterleases/, it first requests a new, short lease. That
-		// request has no key, so recognize it by its TTL.
+		// kube-apiserver requests a new lease whenever it renews its key under masterleases/. Only the TTL identifies
+		// that request.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}
@@ -89,8 +87,8 @@ func (l *Limiter) classify(method string, req any) call {
 // masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
 const masterLeaseTTL = 15
 
-// maxTxnDepth is the number of levels of a transaction that the limiter examines. A request can arrive here before the
-// gateway has validated it. The gateway refuses deeper transactions: see maxTxnDepth in gateway/validate.go.
+// maxTxnDepth bounds the recursion into a transaction that has not been validated yet. It matches maxTxnDepth in
+// gateway/validate.go.
 const maxTxnDepth = 128
 
 // txnSummary describes the operations of a transaction, including nested ones.
@@ -163,8 +161,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a single-key request. It returns Leases for Kubernetes Lease objects and
-// masterleases, and the given class for all other keys.
+// pointClass returns Leases for the keys of Kubernetes Lease objects and masterleases, and class for all others.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Also match the bare resource path, such as /registry/leases: kube-apiserver reads that key before answering a

@@ -10,11 +10,7 @@ import (
 	"text/tabwriter"
 )
 
-// Handler serves a plain-text debug page, which shows:
-//   - the concurrency limits
-//   - the busy queues
-//   - the estimated sizes of lists
-//   - each [flow], which is one client's requests for one resource
+// Handler serves a plain-text debug page with the limits, busy queues, waiting flows and estimated list sizes.
 func (l *Limiter) Handler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -35,8 +31,7 @@ func (l *Limiter) allResources() []*resource {
 	return append(list, l.other)
 }
 
-// allGates returns every [gate] (a set of seats with its queues): first those of the request classes, and then those of
-// individual resources.
+// allGates returns the gates of the classes, followed by those of individual resources.
 func (l *Limiter) allGates() []*gate {
 	var list []*gate
 	for _, g := range l.gates {

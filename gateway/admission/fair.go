@@ -8,8 +8,7 @@ import (
 )
 
 const (
-	// numQueues is the number of queues at each concurrency limit ([gate]), as in kube-apiserver's busier priority
-	// levels.
+	// numQueues is the number of queues at each gate, as in kube-apiserver's busier priority levels.
 	numQueues = 64
 	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
 	// with a chance of one in several billion.
@@ -19,11 +18,8 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimate of a request's duration.
-	//
-	// The queue that has used the least time goes first. While a request runs, its queue is charged the estimate. The
-	// estimate follows the durations of recent requests, so it is far too high after a stall. Without the cap, such a
-	// charge would hold back the other requests in the queue.
+	// maxDurationEstimate caps the estimate of a request's duration. After a stall the estimate is far too high, and
+	// would hold back the queue that is charged with it.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -52,8 +48,7 @@ type queue struct {
 	length      int
 	// number is the queue's index in fairQueues.all.
 	number int
-	// start is the virtual time at which this queue's first request is due. Among the non-empty queues, the one
-	// with the lowest start time is served next.
+	// start is the virtual time at which the first request is due. The earliest queue is served next.
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64
@@ -72,9 +67,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual clock. Virtual time measures service received, in seats times duration. The clock follows the
-	// queue that was served last. A queue that was empty starts no earlier than the clock's value, so it cannot save up
-	// credit.
+	// now is the virtual time, measured in seats times duration. A queue that was empty starts no earlier than this, so
+	// it cannot save up credit.
 	now time.Duration
 	// latest is the highest virtual start time (queue.start) that any queue has had.
 	latest time.Duration
@@ -83,8 +77,7 @@ type fairQueues struct {
 	arrivals uint64
 }
 
-// queueCharge records the estimated cost (seats times duration) that was charged to a queue for one request. The charge
-// is corrected when the request ends.
+// queueCharge records the estimated cost that was charged to a queue for one request.
 type queueCharge struct {
 	queue   *queue // nil if the request was admitted without queueing
 	charged time.Duration
@@ -134,8 +127,7 @@ func (f *fairQueues) first() *waiter {
 	return first
 }
 
-// dispatch removes w, the next request to run, from its queue. It charges the queue for w's estimated cost: the number
-// of seats times the expected duration.
+// dispatch removes w from its queue, and charges the queue w's estimated cost.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
 	f.now = max(f.now, q.start)
@@ -145,8 +137,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		// No request is waiting, so forget past usage. Advance the virtual clock far enough that no queue's start time
-		// is in the future.
+		// No request is waiting, so forget past usage.
 		f.now = f.latest
 	}
 }
@@ -175,8 +166,7 @@ func (f *fairQueues) remove(w *waiter) {
 	}
 }
 
-// settle corrects the cost charged to a finished request's queue. The queue was charged an estimate when the request
-// started. The actual cost is the request's seats multiplied by its duration.
+// settle replaces the estimated charge for a finished request with its actual cost.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
 	const weight = 16 // f.guess is a moving average. Each new duration contributes 1/weight of it.
 	took := now.Sub(t.began)

@@ -13,23 +13,18 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. If a flow
-	// floods the gate, soon none of that flow's queues is empty. So the reserved bytes remain for the other flows.
+	// reservedBytes is the part of maxWaitingBytes that is kept for requests that join an empty queue, so that one flow
+	// cannot take all the room.
 	reservedBytes = 16 << 20
 )
 
-// A gate limits how many requests run at once. It has a fixed number of seats, and each running request takes one or
-// more of them.
-//
-// If seats are free and no request is waiting, a new request enters with one atomic operation on gate.state. Otherwise
-// the request waits in a fair queue until finished requests pass their seats to it.
-//
-// gate.state is the only record of the seats in use. It also counts the waiting requests. These rules hold:
+// A gate limits how many requests run at once. Each request takes one or more of its seats, or waits for them in a fair
+// queue. These rules hold:
 //
 //  1. While any request is waiting, no request bypasses the queues.
 //  2. A waiting request takes its seats and decrements the waiting count in a single step.
-//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are
-//     waiting. So no seat stays empty if the next request fits.
+//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are waiting. So no seat
+//     stays empty if the next request fits.
 type gate struct {
 	name  string
 	limit int64
@@ -81,8 +76,6 @@ func (g *gate) leave(seats int64, t queueCharge, h *Handoff) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t.queue != nil {
-		// The request came through a fair queue, which was charged an estimate of the request's cost. Replace the
-		// estimate with the actual cost: the number of seats times the running time.
 		g.fair.settle(t, seats, now)
 	}
 	g.seatLocked(now, h)
@@ -101,8 +94,7 @@ func (g *gate) take(seats int64) bool {
 	}
 }
 
-// seatLocked admits queued requests in fair-queuing order, until the next one needs more seats than are free. It adds
-// the admitted requests to h.
+// seatLocked gives seats to waiting requests until the next one does not fit. It adds them to h.
 func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	for w := g.fair.first(); w != nil && g.take(w.seats); w = g.fair.first() {
 		g.fair.dispatch(w, now)
@@ -114,15 +106,14 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is a hash of the request's resource and client. It selects the queues in which the request can wait. The
-	// next two fields keep the unhashed values for the debug page.
+	// flow is the hash of resource and client, which are kept for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue queues a request, or returns the reason for refusing it. Here [admitted] means only "not refused": the
-// request may still be waiting for seats. A queued request's size is added to g.waitingBytes.
+// enqueue queues a request, or returns the reason for refusing it. It returns [admitted] even if the request is still
+// waiting for seats.
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()
@@ -171,8 +162,7 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked records that a request has stopped waiting. It then tries to admit the next waiting requests, because
-// they may need fewer seats than the one that left.
+// giveUpLocked records that a request has stopped waiting. The requests behind it may now fit.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

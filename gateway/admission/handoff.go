@@ -1,7 +1,7 @@
 package admission
 
-// A Handoff collects waiting requests that have just received their seats, so that they can be resumed outside the lock
-// of the [gate]. A Handoff belongs to one goroutine, which calls Notify after releasing all its locks.
+// A Handoff collects requests that have just received their seats, so that they can be resumed outside gate.mu. It
+// belongs to one goroutine, which calls Notify after releasing all its locks.
 type Handoff struct {
 	first, last *waiter
 	finished    []*Ticket
@@ -16,9 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the requests in h, which have just received their seats at one [gate]. A request goes through one or
-// two gates in turn, so it may now have to wait at the second. The requests that have finished waiting, admitted or
-// refused, are reported to the callback of [Ticket.Enqueue].
+// Notify resumes the requests in h. Each one either waits at its next gate, or is reported to the callback of
+// [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

@@ -19,8 +19,7 @@ import (
 
 // A Change is the history of one object since the undo's target time (see [Plan]).
 type Change struct {
-	// Ref names the object, based on the object's key. Some keys omit the API group, so Ref.Resource.Group may be empty
-	// even if the resource has a group.
+	// Ref is derived from the object's key, which does not always include the API group.
 	Ref
 	// Existed is set if the object existed at the undo's target time.
 	Existed bool
@@ -29,23 +28,20 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values that the object has had since the undo's target time, except the newest value, which is
-	// in Change.Last. Between is set only for PersistentVolumes, to detect whether a volume has served another claim or
-	// disk meanwhile.
+	// Between holds the values from the target time up to, but not including, Last. It is set only for
+	// PersistentVolumes.
 	Between [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
 type Config struct {
 	Client dynamic.Interface
-	// Volumes iterates over the PersistentVolumes that have changed since the undo's target time. It passes each one to
-	// the given function.
+	// Volumes iterates over the PersistentVolumes that have changed since the target time.
 	Volumes func(func(*Change)) error
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers holds patterns for the names of additional field managers that act for people, as kubectl does. The plan
-	// does not treat these managers as controllers.
+	// Managers holds name patterns for additional field managers that act for people, as kubectl does.
 	Managers []string
 }
 
@@ -57,10 +53,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID helps to find the restored object that would create a new, empty PersistentVolumeClaim. For example,
-	// a restored database resource creates an instance resource, which creates the claim. The map describes
-	// intermediate objects such as that instance: deleted objects that are left to their controllers ([Follow]). It
-	// holds their owner references, by each object's old UID.
+	// ownersByUID holds the owner references of the deleted objects that are left to their controllers. It is used to
+	// trace a PersistentVolumeClaim to its indirect owners.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -89,14 +83,12 @@ func (p *Plan) Count(actions ...Action) (n int) {
 	return n
 }
 
-// IsEmpty reports whether the plan has nothing to show the user. It ignores the objects that are left to their
-// controllers ([Follow]), unless the user selected them by resource or by name.
+// IsEmpty reports whether the plan has nothing to show the user.
 func (p *Plan) IsEmpty() bool {
 	return !slices.ContainsFunc(p.Steps, func(s *Step) bool { return s.Action != Follow || s.specificity != ByScope })
 }
 
-// Add adds a step for a changed object to the plan, unless the object already has one or needs none. The step's action
-// is provisional, because it is based only on the object's history. [Plan.Resolve] completes the plan.
+// Add adds a step for a changed object, if it needs one. The step's action is provisional until [Plan.Resolve].
 func (p *Plan) Add(c *Change, specificity Specificity) {
 	s := &Step{Ref: c.Ref, specificity: specificity}
 	if c.Existed {
@@ -107,14 +99,12 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// Record the owners, so that a PersistentVolumeClaim can be traced to its indirect owners. Omit Pods and run-once
-	// objects such as Jobs, because their claims are meant to be deleted with them.
+	// Omit Pods and run-once objects such as Jobs. Their volume claims are meant to be deleted with them.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
-		// The step writes nothing, so free its decoded objects. This saves memory in a large cluster, where most steps
-		// write nothing.
+		// Free the decoded objects. In a large cluster, most steps write nothing.
 		s.old, s.newest = nil, nil
 	}
 	if s.Action != same && p.byRef[s.Ref] == nil {
@@ -164,9 +154,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// The undo compares the old and the newest value field by field. That is misleading if their API versions differ,
-	// or if decoding drops different unknown fields from them (see [objects.Losses]). In those cases the old value
-	// stands in for the newest.
+	// Two values cannot be compared if their API versions differ, or if decoding drops different fields from them. The
+	// old value then stands in for the newest.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -193,8 +182,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips step s if a [rule] excludes its object, or if a controller rather than a person wrote the object.
-// Naming the object on the command line overrides most skips. The second argument is the object's current state, or nil
+// applyRules skips s if a [rule] excludes its object, or if a controller rather than a person wrote it. current is nil
 // if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
@@ -235,13 +223,12 @@ func undeclaredReason(by owners) string {
 
 func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
 
-// setDesiredManifest sets s.After to the manifest that the step will write. It also sets s.Reason. It returns the
-// object's fields that will keep their current values.
+// setDesiredManifest sets s.After and s.Reason. It returns the fields that will keep their current values.
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// Fields that controllers own keep their current values, unless the user has selected the object by name. In a Node
-	// they always keep their values, because many controllers store state in Nodes.
+	// Keep the fields that controllers own, unless the user named the object. Always keep them in a Node, where many
+	// controllers store state.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
@@ -253,9 +240,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A person has scaled the workload to 0, and spec.replicas has no field manager now. The merge may have
-		// credited the change to the former owner, an autoscaler, and kept the 0. But scaling to 0 disables an
-		// autoscaler, so restore the old count.
+		// A person has scaled the workload to 0, which disables its autoscaler. Restore the old count, even if the
+		// merge credited the 0 to the autoscaler.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -278,8 +264,7 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	return kept
 }
 
-// prepareUpdate compares the object's newest version with the version that the undo returns to, and sets the step's
-// manifests.
+// prepareUpdate sets the manifests of a step that changes an existing object.
 func (p *Plan) prepareUpdate(s *Step) {
 	kept := p.setDesiredManifest(s)
 	s.Before = manifest(s.newest)
@@ -316,8 +301,7 @@ func (s *Step) hasStuckRollout() bool {
 		!reflect.DeepEqual(nested(s.Before, "spec", "template"), nested(s.After, "spec", "template"))
 }
 
-// prepareCreation sets the manifest that recreates a deleted object. Fields that controllers have set, such as the
-// number of replicas, keep the values that they had just before the deletion.
+// prepareCreation sets the manifest that recreates a deleted object.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
 	if kept := p.setDesiredManifest(s); len(kept) > 0 {

@@ -68,8 +68,7 @@ func (p *Plan) finish() {
 			need.onDemand = false
 		}
 	}
-	// Some objects are restored only for the sake of others. Skip such an object if no step needs it. An example is a
-	// namespace that would stay empty.
+	// Skip the on-demand objects that no step needs, such as a namespace that would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
 			s.skip(Leave, undeclaredReason(p.owners(s.old)))
@@ -150,8 +149,8 @@ func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
 
-// findParents links each step to the steps that write its parents: the object's namespace and CustomResourceDefinition.
-// It refuses to create an object if a parent would be missing.
+// findParents links each step to the steps that write its namespace and CustomResourceDefinition. It refuses to create
+// an object if either would be missing.
 func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
@@ -181,8 +180,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	return nil
 }
 
-// parents returns the objects that must exist before the step's object: the Namespace of a namespaced object, and the
-// CustomResourceDefinition of a custom resource.
+// parents returns the objects that must exist before the step's object.
 func (s *Step) parents() (refs []Ref) {
 	if s.Namespace != "" {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
@@ -193,8 +191,7 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent checks the parent of the object that s creates: its namespace or CustomResourceDefinition. If the
-// parent is gone or being deleted, checkParent refuses the step. liveParent is nil if the parent is gone.
+// checkParent refuses the creation s if its parent is being deleted, or is gone (liveParent is nil).
 func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
 	case liveParent == nil:
@@ -206,8 +203,7 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// A PersistentVolumeClaim with onDemand set is restored along with its namespace. Here an earlier undo
-		// recreated the namespace, but was interrupted before it got to the claim. So restore the claim now.
+		// An earlier undo recreated the namespace, but was interrupted before it restored this claim.
 		s.onDemand = false
 	}
 }

@@ -38,14 +38,11 @@ const (
 // A rule excludes certain objects from an undo plan, even if a person wrote them.
 type rule struct {
 	reason string
-	// override is how precisely the user must select an object to restore it despite the rule. For example, ByName
-	// means that the user must name the object.
+	// override is how precisely the user must select an object to restore it despite the rule.
 	override Specificity
-	// risk is the warning to show if the user overrides the rule and restores the object. It describes the irreversible
-	// effect of restoring the object.
+	// risk is the warning to show if the user overrides the rule.
 	risk string
-	// kinds holds patterns for the Kubernetes kinds that the rule applies to, such as "*.rbac.authorization.k8s.io".
-	// ruleFor can also choose the rule by an object's content, whatever its kind.
+	// kinds holds patterns for the kinds that the rule applies to. ruleFor also matches objects by content.
 	kinds []string
 }
 
@@ -91,12 +88,10 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds matches the Kubernetes kinds that schedule jobs, such as CronJob. These kinds are not jobs
-// themselves, so they are exempt from the patterns in runsOnce.kinds.
+// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. They are exempt from runsOnce.kinds.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
-// ruleFor returns the [rule] that excludes an object from an undo plan, or nil if no rule does. It takes the object's
-// old and current versions. For a deleted object, the current version is nil.
+// ruleFor returns the [rule] that excludes an object from a plan, if any. current is nil for a deleted object.
 func ruleFor(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
 	controller := metav1.GetControllerOf(old)
@@ -168,10 +163,8 @@ func (r *rule) advice() string {
 	return r.reason + "; to include it, name it on the command line"
 }
 
-// Caution explains why applying an old manifest of obj may do harm. It returns "" if there is nothing to warn about.
-//
-// The second result is true if "history manifests" should not print obj by default. That is the case for certificate
-// requests and for objects that hold a controller's state, because users do not write manifests for them.
+// Caution explains why applying an old manifest of obj may do harm, or returns "". omit is true for objects that users
+// do not write manifests for, such as certificate requests.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {
@@ -180,8 +173,7 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	return r.reason, r == &signed || r == &notes
 }
 
-// riskOf describes the irreversible effect of a change, or returns "" if there is none. If the change creates the
-// object, the first argument is nil.
+// riskOf describes the irreversible effect of a change, if it has one. For a creation, before is nil.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:

@@ -20,8 +20,7 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// same is the Action for an object that has nothing to restore, such as an unchanged object. The plan omits these
-	// objects.
+	// same means that there is nothing to restore. The plan omits the object.
 	same
 )
 
@@ -53,8 +52,7 @@ type Step struct {
 	Reason string
 	// Risk is the irreversible effect of the step, or "".
 	Risk string
-	// Urgent is set on a refused step if the user must act at once to avoid losing data. Step.Reason then contains the
-	// instructions.
+	// Urgent is set on a refused step if the user must act at once to avoid losing data. Reason says how.
 	Urgent bool
 	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
 	Before, After *unstructured.Unstructured
@@ -69,14 +67,11 @@ type Step struct {
 	onDemand bool
 	// needs lists the steps that must succeed before this step runs.
 	needs []*Step
-	// reserves is true if this step reserves a PersistentVolume for a PersistentVolumeClaim that the undo recreates.
-	// The step does so by setting the volume's claimRef.
+	// reserves is set if the step reserves a PersistentVolume for a recreated claim.
 	reserves bool
-	// keepsVolume is set if restoring an existing PersistentVolumeClaim would leave it on its current volume. The old
-	// version names either that volume or none.
+	// keepsVolume is set if restoring an existing PersistentVolumeClaim would leave it on its current volume.
 	keepsVolume bool
-	// refusal is the error that was passed to [Step.refuse]. NB: it is nil if the step was refused by calling
-	// skip(Refuse, reason) directly.
+	// refusal is the error passed to [Step.refuse]. NB: skip(Refuse, reason) does not set it.
 	refusal error
 	failed  bool
 }

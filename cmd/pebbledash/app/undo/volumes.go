@@ -72,9 +72,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Another client may have just restored the claim and bound the volume to it. Reserving the volume would break that
-	// binding, so check that the claim is still missing. Check after reading the volume: a binding after that read
-	// changes the volume, which makes our write fail.
+	// Check that no other client has restored the claim, or reserving the volume would break its binding. Do so after
+	// reading the volume, so that any later binding makes our write fail.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
@@ -94,8 +93,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if p.byRef[ref] == nil {
 		p.insert(volume)
 	}
-	// Use the volume's newest version, even though the undo restores an earlier time. An older version may have a
-	// different reclaim policy, and restoring that policy could erase the disk.
+	// Use the volume's newest version. Restoring an older reclaim policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
 	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
@@ -111,9 +109,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns a PersistentVolume's newest version. It returns an error if the volume's disk might no longer hold the
-// claim's data. For example, the disk may have been erased or given to another claim. liveVolume is nil if the
-// PersistentVolume object was deleted; the disk can outlive that object.
+// check returns a volume's newest version, or an error if its disk might no longer hold the claim's data. liveVolume is
+// nil if the PersistentVolume was deleted.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -189,9 +186,8 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives runs just before a volume is recreated for an existing claim. It returns errChanged if the claim
-// is now gone or being deleted. If the volume were recreated anyway, Kubernetes would treat it as released, and might
-// erase its disk.
+// checkClaimSurvives returns errChanged if s recreates a volume for a claim that is now gone or being deleted.
+// Kubernetes would treat the volume as released, and might erase its disk.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
