@@ -21,8 +21,8 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 	return p.rev.Compare(rev)
 }
 
-// window is one page of the result of [Member.Versions]. It collects the requested versions in [lo, hi), up to a size
-// limit. The next window begins at hi. Versions may be added in any order, and more than once.
+// window collects one page of the result of [Member.Versions]: the versions in [lo, hi). They may be added in any
+// order, and more than once.
 type window struct {
 	head VersionsHead
 	// If changed is set, the window includes a key only if it has changed since revision head.From (see
@@ -33,8 +33,7 @@ type window struct {
 	// limit is the approximate maximum size in bytes of the versions in the window.
 	limit int
 	lo    versionPosition
-	// hi is the exclusive end of the page, valid only if hasHi is true. A new page has no end. When the page grows too
-	// large, window.shrink drops the last versions and sets hi to where the next page begins.
+	// hi is where the next page begins. It is valid only if hasHi is set.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion
@@ -42,17 +41,14 @@ type window struct {
 
 	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
-	// sawNewer records whether lastKey has a version inside the requested interval, (head.From, head.To]. sawOlder
-	// records whether lastKey has a version that is older than the interval.
+	// sawNewer is set if lastKey has a version in (head.From, head.To], and sawOlder if it has an older one.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in this page of results.
-//
-// If key is past the end of the page, the error is [history.ErrNextSlot]. A read of the history then skips the rest of
-// the current time slot. Each slot is in key order, so its remaining keys are past the end too.
+// has reports whether a version belongs in this page. If key is past the end of the page, it returns
+// [history.ErrNextSlot], so that the scan skips the keys that follow.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -64,8 +60,7 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether this page needs the given version. It lets a scan of an MVCC store avoid reading the values of
-// all other versions.
+// wants reports whether this page needs a version, so that a scan can skip the values of the others.
 // REQUIRES: for each key, the calls go from the newest version to the oldest.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
@@ -94,13 +89,11 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// The caller wants only changed keys, and v is the last version on this page. If the next page begins with the same
-	// key, we cannot tell yet whether the key has changed. Show v to be safe.
+	// If the key continues on the next page, we cannot tell yet whether it has changed. Show v to be safe.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
-// add adds v if it belongs in this page. If v's key is past the end of the page, add returns history.ErrNextSlot, so
-// that the scan skips the keys that follow (see [window.has]).
+// add adds v if it belongs in this page. It returns the errors of [window.has].
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
 // addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
@@ -120,10 +113,7 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and trims them to about w.limit bytes.
-//
-// It first drops duplicates, and versions that were superseded before the requested interval. If that is not enough, it
-// ends the page earlier, and leaves the remaining versions to the next page.
+// shrink sorts the versions and drops the redundant ones. If the rest exceed w.limit, it ends the page earlier.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -139,9 +129,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Of a key's versions from before the requested interval, only the newest is needed. It might not be v,
-				// because versions arrive in any order. So keep all these old versions on one page: end this page
-				// before the key's first version.
+				// Move the whole key to the next page. Only its newest version up to head.From is needed, and that one
+				// might not have arrived yet.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -13,11 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Identity names the member that owns a data directory. It also holds the settings that are fixed when the directory is
-// created.
-//
-// The raft logs are bootstrapped from the stored Identity, not from the flags. So even if the first start crashes
-// before the bootstrap, a restart with different flags cannot change these settings.
+// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation. The raft
+// logs are bootstrapped from it, so a restart with different flags cannot change these settings.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
@@ -68,16 +65,14 @@ func (id Identity) check() error {
 	return nil
 }
 
-// A cluster that is bootstrapped from flags derives its IDs from the flags, as etcd does. So every member can
-// compute the IDs, and tools see the same IDs as with etcd:
+// A cluster that is bootstrapped from flags derives the same IDs from them as etcd does:
 //
 //	member  = sha1(peer URLs, sorted, joined without a separator
 //	               + cluster token)[:8]
 //	cluster = sha1(member IDs, sorted, 8 bytes each)[:8]
 //
-// All numbers are big-endian. A member that is added later uses the time of its addition, in decimal
-// seconds, in place of the token. IDs are computed once, and then read from the data directory and from
-// core's state. They are part of the file format, and should not be changed.
+// All numbers are big-endian. A member that is added later uses the time, in decimal seconds, in place of the token.
+// The IDs are part of the file format, and should not be changed.
 
 // addedMemberID returns the ID of a member that is added to an existing cluster at now. peerURLs must come
 // from ParseURLs.
@@ -85,8 +80,7 @@ func addedMemberID(peerURLs []string, now time.Time) uint64 {
 	return memberID(peerURLs, strconv.FormatInt(now.Unix(), 10))
 }
 
-// memberID returns a hash of peerURLs and suffix. The suffix is the cluster token, or the time at which the
-// member was added. peerURLs must come from ParseURLs.
+// memberID returns a hash of peerURLs and suffix. peerURLs must come from ParseURLs.
 func memberID(peerURLs []string, suffix string) uint64 {
 	return hashID([]byte(strings.Join(slices.Sorted(slices.Values(peerURLs)), "") + suffix))
 }

@@ -25,8 +25,7 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// Inspect the directory before touching the LOCK file, so that a foreign directory stays untouched. Inspect it
-	// again under the lock, because it may have changed meanwhile.
+	// Inspect the directory before taking the lock too, so that a foreign directory gets no LOCK file.
 	if err := d.loadExistingVersion(); err != nil {
 		return nil, err
 	}

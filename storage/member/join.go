@@ -24,10 +24,10 @@ type joinResponse struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinRequest selects whose member list a joinResponse contains: the callee's own, or the sequencer's.
+// joinRequest selects whose member list a joinResponse contains.
 //
-// It is part of the protocol between members. A request consists of this byte and a uvarint, the newest format level
-// that the caller can read. Without the uvarint, the level is group.FirstFormats.
+// On the wire, it is followed by a uvarint: the newest format level that the caller can read. A missing uvarint means
+// group.FirstFormats.
 type joinRequest byte
 
 const (
@@ -51,8 +51,7 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
-		// Do not wait long for the sequencer. When a second member joins a cluster, the quorum may need that member. In
-		// that case there is no sequencer until the join is complete.
+		// Do not wait long. If the quorum needs the joining member, there is no sequencer until it has joined.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.LinearizableMembers(ctx); err == nil {
@@ -66,11 +65,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// awaitReplay waits until this member has applied the committed entries in the core group's log, and then reloads the
-// member list.
-//
-// After a crash, the list may lack client URLs until the log is replayed. A member without client URLs counts as new
-// (see [hasServed]). So such a list could let a member rejoin although it has lost its data.
+// awaitReplay waits until core's log is replayed, and reloads the member list. Until then, the list may lack client
+// URLs, so a member that has lost its data could rejoin as new (see [hasServed]).
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -159,8 +155,7 @@ func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
 	return urls
 }
 
-// connectAfterJoin connects a newly joined member to the other members. It returns once this member has received the
-// member list, which is part of the core group's state.
+// connectAfterJoin connects a newly joined member to the others. It returns once core's state has the member list.
 func (ms *membership) connectAfterJoin(ctx context.Context) {
 	if len(ms.list()) > 0 {
 		return
@@ -202,10 +197,8 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls concurrently for their member lists, and returns the first answer.
-//
-// Some peers might not know of a joining member yet, so such a member passes its peer URLs as selfURLs. In that case
-// askFirst returns the first answer that lists one of selfURLs, or the last answer if none does.
+// askFirst asks all urls for their member lists, and returns the first answer. If selfURLs is set, it prefers an answer
+// that lists one of them.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
@@ -235,8 +228,7 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest,
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// This peer does not know of us, perhaps because it has just started. Wait for the others. If none of them
-			// knows of us either, the caller needs this answer to report that we have not been added.
+			// This peer's list may be stale. Use it only if no other peer knows of us.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

@@ -11,15 +11,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A replica that lags behind the truncated log catches up in two steps: it receives a snapshot, and then the later log
-// entries. The leader keeps these entries until the replica has fetched them. Otherwise they could be truncated while
-// the snapshot is being sent, and the replica would need one snapshot after another.
+// When it sends a snapshot, the leader keeps the later log entries until the replica has fetched them. Otherwise the
+// replica could need one snapshot after another.
 
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts is a number of election timeouts. If a replica stays silent for that long while it catches
-	// up from a snapshot, the leader stops keeping log entries for it.
+	// laggardSilenceTimeouts is how long the leader keeps log entries for a silent laggard, in election timeouts.
 	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
@@ -65,8 +63,7 @@ const (
 	laggardFailed
 )
 
-// begin registers the receiver of a snapshot that raft has requested. From now on, the log entries after the
-// snapshot's index are kept for that receiver.
+// begin starts keeping log entries for the receiver of the snapshot in m.
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -86,10 +83,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of an attempt to send a snapshot to the lagging replica l.
-//
-// failures is the length of the current run of failed attempts, or of the run that this success ends. shouldLog is true
-// for a success after a failure, and for an error that differs from the previous one.
+// end records the outcome of sending a snapshot to l. It returns the number of consecutive failures so far. shouldLog
+// is true for a new error, and for a success after a failure.
 func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -105,16 +100,14 @@ func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	return l.failures, shouldLog
 }
 
-// isKept reports whether the leader is still sending a snapshot to the lagging replica l, and still retains the log
-// entries after that snapshot.
+// isKept reports whether l's snapshot is still being sent, and the log entries after it are still kept.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether l stands for raft's latest request to send a snapshot to the replica l.to. Each request gets a
-// new laggard, which replaces the previous one.
+// isLast reports whether l belongs to raft's latest request to send a snapshot to l.to.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -128,8 +121,7 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// maxTruncateIndex returns the highest index up to which the log can be truncated without dropping entries that a
-// lagging replica needs. It returns math.MaxUint64 if no replica needs any entries.
+// maxTruncateIndex returns the highest log index that no laggard needs, or math.MaxUint64 if none needs any entries.
 func (ls *laggards) maxTruncateIndex() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -142,11 +134,8 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether member id is still waiting for a snapshot, because the last attempt in the given raft
-// term failed. [handover.canBeSequencer] uses the result to avoid choosing a member that is far behind.
-//
-// needsSnapshot returns false while a snapshot is being sent. The snapshot's receiver then itself declines to become
-// the sequencer (see serveAppliedIndexes).
+// needsSnapshot reports whether the last snapshot for member id in the given term failed. It is false during a
+// transfer, when the receiver itself declines to become the sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -154,11 +143,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress records raft's progress for each lagging replica. It stops tracking the replicas that have caught up
-// or are gone.
-//
-// The leader always keeps the log entries after caughtUpIndex, so a replica that has reached that index needs no
-// tracking.
+// updateProgress records each laggard's progress, and forgets those that have caught up or are gone. The leader keeps
+// the entries after caughtUpIndex in any case.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -168,8 +154,7 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// Keep log entries for the replica even if it does not respond. Its snapshot is still being sent, and the
-			// transfer may be delaying its raft messages.
+			// Keep even a silent replica. The snapshot may be delaying its raft messages.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:
@@ -178,8 +163,7 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 	}
 }
 
-// dropSlowest gives up on the replicas that are furthest behind, so that they no longer hold back log truncation. It
-// returns their IDs.
+// dropSlowest stops keeping log entries for the replicas that are furthest behind, and returns their IDs.
 func (ls *laggards) dropSlowest() (ids []uint64) {
 	behind := ls.maxTruncateIndex()
 	ls.mu.Lock()

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leaderPlacer moves the leadership of each group to the member that should lead it. Its mutable fields are accessed
-// only by the goroutine that runs leaderPlacer.loop.
+// leaderPlacer moves the leadership of each group to the member that should lead it. Only loop's goroutine accesses its
+// mutable fields.
 type leaderPlacer struct {
 	*env
 	backend  *backend
@@ -28,16 +28,15 @@ type leaderPlacer struct {
 	electedAt uint64
 	// ledCore reports whether this member was the leader of the core group at the last call of placeLeaders.
 	ledCore bool
-	// waitTicks counts the consecutive ticks in which this member has led the core group without being able to act as
-	// the sequencer (see checkSequencer).
+	// waitTicks is how long this member has led core without being able to act as the sequencer.
 	waitTicks int
 	// warnedSlow is set after a warning about a slow write to the raft log. It prevents further warnings about that
 	// write.
 	warnedSlow bool
 }
 
-// loop moves the leadership of every group to the member that leads core. If SpreadLeaders is set, it moves
-// the leadership to each group's preferred leader instead. loop also runs the member's periodic checks.
+// loop moves the leadership of every group to core's leader, unless SpreadLeaders is set. It also runs the member's
+// periodic checks.
 func (p *leaderPlacer) loop(ctx context.Context) {
 	ticker := p.cfg.Clock.NewTicker(p.cfg.TickInterval)
 	defer ticker.Stop()
@@ -106,8 +105,7 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// The group has no leader, so campaign. The campaign fails if this member's log is outdated. So wait two extra
-		// election timeouts before the next attempt, to let another member win.
+		// Campaign, and then back off, so that another member can win if this one's log is outdated.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -131,8 +129,7 @@ func (p *leaderPlacer) preferredLeader(r *replica) uint64 {
 // slowWrite is the threshold at which a write to the raft log is reported as slow.
 const slowWrite = 5 * time.Second
 
-// reportSlow warns once about a slow write to the raft log files, while the write is still in progress. If the
-// raft logs are stored in Pebble, it does not warn, because Pebble reports slow writes itself.
+// reportSlow warns once about a slow write to the raft log files. Pebble reports its own slow writes.
 func (p *leaderPlacer) reportSlow(took time.Duration) {
 	_, isFiles := p.backend.logs.(logFiles)
 	if slow := isFiles && took >= slowWrite; slow != p.warnedSlow {
@@ -162,9 +159,8 @@ func (p *leaderPlacer) checkDisk() {
 	}
 }
 
-// checkSequencer transfers the leadership of the core group if this member has been unable to act as the sequencer for
-// three election timeouts. The sequencer evaluates writes for all groups, so it needs an up-to-date replica of each. A
-// member's replica may lag far behind, or may be missing while the member joins or leaves the cluster.
+// checkSequencer gives up the leadership of core if this member stays unable to act as the sequencer. That happens if
+// its replica of some group is missing or far behind.
 func (p *leaderPlacer) checkSequencer() {
 	if p.backend.core.Status().Leader != p.id.MemberID || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
 		p.waitTicks = 0
@@ -203,8 +199,7 @@ func (p *leaderPlacer) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// First give the other members a moment to notice that the leader is lost. Then wait in order of rank, so that the
-	// members campaign one after another. A member's rank is the number of connected voters with a lower ID.
+	// Give the others a moment to notice that the leader is lost. Then take turns, in order of rank.
 	wait := p.cfg.TickInterval / 10
 	wait += time.Duration(rank) * p.cfg.TickInterval
 	term := p.backend.core.Status().Term
@@ -220,9 +215,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, and a new campaign would abort it. Allow one tick for each of the election's
-			// two disk syncs: the candidate's, and then the voters'. Add this member's rank, so that the members still
-			// take turns.
+			// An election is under way, and a new campaign would abort it. Allow one tick for the candidate's disk
+			// sync, and one for the voters'.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)
@@ -231,19 +225,16 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	}
 }
 
-// abandonDeposed aborts the pending calls to a former sequencer, once the core group has a new leader and the former
-// sequencer has gone silent. Idempotent calls are then retried at the new sequencer. A write that was already sent
-// fails with an error.
+// abandonDeposed aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are retried at
+// the new sequencer. Writes that were already sent fail.
 func (p *leaderPlacer) abandonDeposed() {
 	leader, now := p.backend.core.Status().Leader, p.network.ticks.Load()
 	if leader != p.leader[0] {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Distinguish a dead sequencer from one that was only demoted. A dead one fell silent well before the election.
-		// A demoted one falls silent after it, because followers send each other no raft messages.
-		//
-		// Keep waiting for a demoted sequencer. It still answers calls, and can report which writes had no effect.
+		// Keep waiting for a sequencer that was only demoted, because it can report which writes had no effect. Like
+		// any follower, it is silent after the election. A dead one fell silent well before.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

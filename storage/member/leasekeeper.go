@@ -68,9 +68,8 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	}
 	ttl, reset, err := lk.leases.Renew(ctx, id)
 	if errors.Is(err, lease.ErrNotFound) {
-		// Confirm that this member is still the sequencer. A deposed sequencer does not know the leases that its
-		// successor has granted. If a deposed sequencer answered "not found", the client would stop renewing a live
-		// lease.
+		// Confirm that this member is still the sequencer. A successor may have granted the lease, and "not found"
+		// would make the client stop renewing it.
 		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
@@ -190,8 +189,7 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	})
 }
 
-// revocationBatch returns the IDs of the next expired leases to revoke. The batch ends once it reaches either limit:
-// expiryBatch for the leases, or expiryKeys for their attached keys.
+// revocationBatch collects expired leases until it has expiryBatch leases or expiryKeys keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
 	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
 		next := expired(1)
@@ -224,8 +222,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	wg.Wait()
 }
 
-// demote stops the expiry of leases when this member stops being the sequencer. It also cancels the pending revocations
-// of expired leases, because the next sequencer extends every lease and lets clients renew it.
+// demote stops expiring leases. It also cancels pending revocations, because the next sequencer extends every lease.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {
@@ -241,8 +238,8 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 	return m.withDatabases(ctx, func(context.Context) error { return m.maybePauseLeases() })
 }
 
-// maybePauseLeases pauses or resumes the expiry of leases. Leases must not expire during a migration, because clients
-// renew them at the source cluster. They also must not expire during a CORRUPT alarm, which forbids all writes.
+// maybePauseLeases pauses or resumes the expiry of leases. Expiry pauses during a migration, when clients renew their
+// leases at the source cluster, and during a CORRUPT alarm, which forbids writes.
 func (m *Member) maybePauseLeases() error {
 	m.leases.pauseMu.Lock()
 	defer m.leases.pauseMu.Unlock()

@@ -96,8 +96,7 @@ func (l *leases) Groups(id int64) []mvcc.GroupID {
 	return l.joined[id]
 }
 
-// groupsOf returns the groups that a request touches. For a lease revocation, these are core and the groups that may
-// have keys attached to the lease.
+// groupsOf returns the groups that a request touches.
 func (l *leases) groupsOf(op evaluate.Op) mvcc.GroupSet {
 	return evaluate.Needs(op, l.backend.space, l)
 }

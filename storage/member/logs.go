@@ -42,8 +42,7 @@ var (
 	errMountPoint     = errors.New("cannot replace the target directory, which might be a mount point")
 )
 
-// openLogs opens the raft logs. If the logs are still in a database, openLogs tries to move them to files. The
-// move needs a format level of at least group.LogFileFormats, and enough free disk space.
+// openLogs opens the raft logs. If they are still in a database, it tries to move them to files.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -125,8 +124,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// Create a log file even though all raft logs are empty. If the directory had no file, the next start would
-		// read the logs from their old database, which may be partly removed by then.
+		// Create a file even for empty logs, or the next start would read the old database, which may be partly
+		// removed.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

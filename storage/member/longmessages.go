@@ -15,10 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A long message is a raft message that exceeds the transport's size limit. Long messages exist because
-// Pebbledash's first release logged entries of any length. Like a snapshot, a long message is sent on its own
-// connection, so that it does not delay other messages. Members that run the first release refuse such
-// connections.
+// A long message is a raft message that exceeds the transport's size limit, because the first release logged entries of
+// any length. It is sent on its own connection, like a snapshot. Members that run the first release refuse it.
 
 // maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32
@@ -29,8 +27,7 @@ type longMessages struct {
 	to map[longMessage]bool
 }
 
-// longMessage identifies a long message by its group and receiver. Raft resends a message until it is answered, so
-// sendLong uses this key to send only one long message at a time to each replica.
+// longMessage identifies a long message by its group and receiver, so that sendLong can skip raft's resends.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64

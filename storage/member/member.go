@@ -60,8 +60,8 @@ type Member struct {
 	closing      sync.Once
 }
 
-// newMember creates and connects the parts of a member, without any I/O. A part depends only on the parts created
-// before it, except that the [sequencerLink] calls back into Member to serve a request.
+// newMember creates and connects the parts of a member, without I/O. Each part depends only on earlier ones, except
+// that [sequencerLink] calls back into Member.
 func newMember(cfg Config) *Member {
 	cfg.complete()
 	e := &env{cfg: cfg, metrics: newMetrics(cfg.Registerer), began: cfg.Clock.Now(), failed: make(chan struct{})}

@@ -43,8 +43,7 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the IDs of the former members that must not connect. A former member is added only once no group
-	// can need its vote any more (see stillNeeded).
+	// refused holds the former members that must not connect: those whose votes no group needs (see stillNeeded).
 	refused map[uint64]bool
 }
 
