@@ -16,8 +16,7 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. If rev is above the
-// compacted revision, it reports whether Scrub has deleted all compacted versions.
+// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -30,19 +29,14 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which a read cannot miss versions that [Store.Scrub] has deleted.
-//
-// Call it after a read, to check that the read has missed nothing. [Store.Scrubbed] is unsafe for that check:
-// CompleteFrom advances before Scrub deletes the versions, but Scrubbed advances only afterwards.
+// CompleteFrom returns the lowest revision at which a read cannot miss scrubbed versions. Call it after a read, to
+// check that the read missed nothing. Unlike [Store.Scrubbed], it advances before the versions are deleted.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
-// Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes since the
-// previous compaction, not with the number of keys. Only one goroutine may scrub.
+// Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes, not the number of
+// keys. It stops below the revision of a pending [BulkDelete]. Only one goroutine may scrub.
 //
-// Scrub works in steps of about stepRows rows, and calls pause between steps. pause may block, or return false to
-// stop the scrub. The next call of Scrub resumes the work.
-//
-// Scrub stops below the revision of a [BulkDelete] that has not written all its tombstones (see [Store.FinishDeletes]).
+// Scrub calls pause about every stepRows rows. pause may block, or return false to leave the rest to the next Scrub.
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
@@ -57,8 +51,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns the revision up to which Scrub may delete compacted versions. The limit is below any pending
-// BulkDelete (bulk.go), because Scrub needs the tombstones that the BulkDelete has yet to write.
+// scrubLimit returns the revision up to which Scrub may run. It is below any pending BulkDelete, whose tombstones Scrub
+// needs.
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -67,12 +61,11 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps limits one round of Scrub (see scrubSome) to about roundSteps*stepRows changes. Larger rounds are faster,
-// because more of their lookups hit the same Pebble block.
+// roundSteps is the approximate number of steps in a scrub round. Larger rounds are faster, because more lookups hit
+// the same Pebble block.
 const roundSteps = 32
 
-// scrubSome runs one round of Scrub. It finds a batch of versions that compaction has freed, passes them to the
-// [Keeper] if there is one, and deletes them.
+// scrubSome runs one round of Scrub.
 func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	s.scrubMu.Lock()
 	locked := true
@@ -113,10 +106,8 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound deletes compacted versions for one range of revisions. It works in steps, and each step acts as a small
-// compaction at the step's last revision (doc.go, invariant 4). This matters after a restart in the middle of a round.
-// The real compaction may then have to take effect again (see [Store.DeferCompactions]). Until it does, the store
-// accepts reads from the last scrubbed revision on.
+// scrubRound scrubs one range of revisions, in steps. Each step must act as a small compaction (doc.go, invariant 4),
+// because a restarted store accepts reads from the last scrubbed revision on.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -125,8 +116,7 @@ type scrubRound struct {
 	from, to int64
 	// keptUpTo is the revision up to which the [Keeper] has all compacted versions once this round ends.
 	keptUpTo int64
-	// changes holds the puts and deletes that this round has yet to process, in revision order. For each change, the
-	// round deletes the version that the change replaced.
+	// changes holds the puts and deletes that remain to be processed, in revision order.
 	changes []scrubChange
 	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
 	tooLong bool
@@ -134,11 +124,9 @@ type scrubRound struct {
 	last int64
 	// looked counts the examined changes.
 	looked int
-	// keptBytes is the total size of the versions that this scrub round has passed to the history's [Keeper]. maxBytes
-	// is the limit for keptBytes. A round that exceeds the limit starts over, and takes on fewer changes.
+	// keptBytes is the total size of the versions passed to keeper. maxBytes is its limit.
 	keptBytes, maxBytes int64
-	// tombstones holds the deletions that were made at the last scrubbed revision. Their tombstone rows stay until the
-	// scrub moves on to a later revision.
+	// tombstones holds the deletions at the last scrubbed revision. Their rows stay until the scrub passes it.
 	tombstones []*scrubChange
 }
 
@@ -146,9 +134,8 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// replacedRev is the revision of the key's previous version. It is zero in two cases:
-	//   - The key has no previous version.
-	//   - The previous version is a tombstone that another scrubChange of this [scrubRound] already removes.
+	// replacedRev is the revision of the key's previous version. It is zero if there is none, or if that version is a
+	// tombstone that another scrubChange removes.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
@@ -156,8 +143,7 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare selects the changes for this scrub round, and finds the version that each change has replaced. limit is the
-// approximate maximum number of changes.
+// prepare selects up to about limit changes, and finds the versions that they replaced.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -183,16 +169,13 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
 var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
-// withinKeeperLimit calls fn with a limit on the number of changes, and retries with a lower limit while fn returns
-// errTooMuch. This keeps a scrub round within [Keeper.MaxRoundBytes].
+// withinKeeperLimit calls fn with a limit on the number of changes, and retries with a lower limit on errTooMuch.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
 	}
 	s, bytes := r.store, r.keeper.MaxRoundBytes()
 	for n := limit; ; {
-		// s.roundChanges is an estimate, based on earlier attempts, of how many changes fit in Keeper.MaxRoundBytes. It
-		// assumes that versions have similar sizes.
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
@@ -212,9 +195,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced finds the older version that each change in r.changes has overwritten or deleted. It offers these
-// versions to the [Keeper], if there is one, which can save them in the history. findAllReplaced shares the read view
-// of the given iterator.
+// findAllReplaced finds the versions that r.changes replaced, and offers them to the [Keeper]. It reads from the same
+// view as the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -241,9 +223,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads this round's changes from the revision index into r.changes, in whole revisions. It stops before a
-// revision that is too large for a round. If that revision comes first, list sets r.tooLong and leaves the revision to
-// scrubLong.
+// list reads whole revisions from the revision index into r.changes. It stops before a revision that is too large for a
+// round.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -273,8 +254,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is how many changes findReplaced looks up between two calls of runtime.Gosched.
 const looksPerYield = 16
 
-// findReplaced looks up the older version that each change replaced. The [Keeper], if there is one, can copy these
-// versions to the history before the scrub deletes them.
+// findReplaced looks up the version that each change replaced, and offers it to the [Keeper].
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -301,13 +281,12 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				if err := data.Error(); err != nil {
 					return fmt.Errorf("mvcc: cannot look up the compacted versions to remove: %w", err)
 				}
-				// The change's row is missing, so the state is damaged. Skip the change: a read of its revision will
-				// report the damage.
+				// The row is missing. Skip the change: a read of its revision will report the damage.
 				continue
 			}
 		}
-		// A key can change several times in one revision, and byKey lists these changes newest first. Only the newest
-		// needs c.tombstone. An earlier tombstone is deleted anyway, because the next change has replaced it.
+		// If a key changes several times in one revision, only the last change needs c.tombstone. An earlier tombstone
+		// is deleted as a replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -317,8 +296,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				}
 			}
 		}
-		// The next row, if any, is the version that c replaced. Any older versions of the key were replaced by earlier
-		// changes, and are handled with those changes.
+		// The next row, if any, is the version that c replaced.
 		if ok = data.Next(); !ok {
 			if err := data.Error(); err != nil {
 				return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
@@ -341,8 +319,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	return nil
 }
 
-// keep offers the iterator's current version to the [Keeper], which can save it in the history. freedAt is the lowest
-// compaction revision that removes this version.
+// keep offers the iterator's current version to the [Keeper]. See [Keeper.Wants] for freedAt.
 func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
 	k := r.keeper
 	if k == nil || !k.Wants(key, freedAt) {
@@ -377,9 +354,7 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// A batch records the revision up to which it has scrubbed, so it must not end within a revision. It must also
-		// get past r.last, or it would record no progress: a round revisits r.last, although that revision is already
-		// recorded.
+		// Progress is recorded in whole revisions, so end the batch only between revisions, and only past r.last.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break
@@ -421,8 +396,7 @@ func (r *scrubRound) dropTombstones(step *scrubStep, rev int64) error {
 	return nil
 }
 
-// delete deletes a version's data ('k' row) and its entry in the revision index ('r' row). size is the size of the 'k'
-// row's value.
+// delete deletes a version's data row and index row. size is the length of the data row's value.
 func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int) error {
 	g := r.store.group
 	err := step.batch.DeleteSized(g.dataKey(nil, key, rev), uint32(size), nil)

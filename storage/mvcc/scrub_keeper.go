@@ -8,34 +8,28 @@ import (
 )
 
 // Keeper receives the compacted versions that [Store.Scrub] is about to delete. Its methods run on Scrub's goroutine.
-//
-// The Keeper may receive a version twice, if the member crashes or ingests a snapshot before that version is deleted.
+// It may receive a version again after a crash or a raft snapshot.
 type Keeper interface {
-	// BeginRound starts a round, which lasts until Keeper.EndRound is called. The round covers the versions that were
-	// replaced at a revision in (from, to]. If the scrub abandons a round, the Keeper receives the same versions again
-	// in later rounds.
+	// BeginRound starts a round for the versions that were replaced in (from, to]. If the scrub abandons the round,
+	// later rounds repeat its versions.
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd returns the last revision of the batch that starts at rev. The scrub sorts each batch by key, so the
-	// Keeper ends a batch where versions must not mix. For example, the history has a separate batch for each
-	// ten-minute slot of revisions.
+	// BatchEnd returns the last revision of the batch that starts at rev. The scrub sorts each batch by key, so
+	// versions that must not mix need separate batches.
 	BatchEnd(rev int64) (last int64)
 	// Wants reports whether to keep a version of key. freedAt is the first compaction revision that frees the version.
 	// For example, a key is put at revision 3 and deleted at 7. freedAt is 7 for the put, and 8 for the tombstone.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives one version of a key. The last argument holds the version's encoded metadata and value, and is
-	// empty for a tombstone. Both slices are valid only during the call.
-	//
-	// Within a batch, the versions arrive in key order. The versions of one key arrive newest first.
+	// Keep receives one encoded version. record is empty for a tombstone. Both slices are valid only during the call.
+	// Within a batch, versions arrive by key, then newest first.
 	Keep(key []byte, rev Revision, record []byte)
-	// EndRound ends the round that BeginRound started. The Keeper now has all compacted versions up to the given
-	// revision. EndRound must make these versions durable before it returns, because the scrub may then delete them.
+	// EndRound tells the Keeper that it has all compacted versions up to the given revision. They must be durable when
+	// EndRound returns.
 	EndRound(to int64)
 }
 
-// SetKeeper sets the Keeper that receives compacted versions before they are deleted. It must be called before the
-// first call of [Store.Scrub].
+// SetKeeper sets the store's Keeper. It must be called before the first [Store.Scrub].
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
 // KeyRevision identifies one version of a key. It also holds the revision of the key's next version.
@@ -46,8 +40,7 @@ type KeyRevision struct {
 	Newer int64
 }
 
-// FillNewer fills in KeyRevision.Newer for each element of the slice, by looking up the key's next version in the
-// store. It skips elements in which the field is already set.
+// FillNewer looks up KeyRevision.Newer for each element that lacks it.
 func (s *Store) FillNewer(all []KeyRevision) error {
 	lower, upper := s.group.bounds(tableData)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

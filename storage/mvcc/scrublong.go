@@ -7,14 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// This file scrubs long revisions, which have too many changes for one batch. For example, one revision may delete ten
-// million keys. Scrub deletes the compacted versions of those keys in many steps.
+// This file scrubs long revisions, which have too many changes for one batch.
 //
-// After the first step, reads at earlier revisions would miss versions, and so must be refused. But a restarted store
-// at first refuses only the reads below its scrubbed revision. So the first step already records the long revision as
-// scrubbed.
-//
-// A crash can thus leave the scrubbed revision unfinished. The first scrub after Open repeats that revision.
+// The first batch already records the revision as scrubbed. Otherwise a restarted store would accept reads at earlier
+// revisions, which now miss versions. A crash can thus leave the scrubbed revision unfinished, so the first scrub after
+// Open repeats it.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -38,11 +35,10 @@ func (r *scrubRound) cutLong(main int64) {
 	}
 }
 
-// scrubLong scrubs the single revision fromRev+1, when there are too many changes for one [scrubRound]. It returns
-// early if the store ingests a raft snapshot in the meantime.
+// scrubLong scrubs revision fromRev+1, which is too large for one [scrubRound]. It returns early if the store ingests a
+// raft snapshot.
 func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// Make two passes over the obsolete versions. The first pass hands them to s.keeper, which saves them. The second
-	// pass has a nil [Keeper], and deletes them. So no version is deleted before s.keeper has received all of them.
+	// Make two passes, so that s.keeper has all versions before any is deleted. The pass with a nil [Keeper] deletes.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -74,8 +70,8 @@ func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause fun
 	return true, nil
 }
 
-// preparePart reads up to limit changes from the revision index, starting at startKey. It also finds the older versions
-// that these changes replaced. It returns the index key at which to continue, or nil at the end.
+// preparePart reads up to limit changes from startKey on, and finds the versions that they replaced. It returns the
+// index key at which to continue, or nil at the end.
 func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: startKey, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -118,9 +114,7 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong runs one step of scrubLong, and consumes changes from r.changes. In the second of scrubLong's two passes,
-// it also deletes the versions that these changes replaced. It returns false if a raft snapshot has been ingested since
-// the scrub started.
+// stepOfLong runs one step of scrubLong. It returns false if the store has ingested a raft snapshot in the meantime.
 func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
@@ -129,8 +123,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// This is the first of scrubLong's two passes. The [Keeper] has already received the versions that r.changes
-		// replaced, and only the second pass deletes them.
+		// Only the second pass deletes.
 		r.changes = nil
 		return true, nil
 	}
@@ -152,8 +145,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Even an unfinished revision is recorded as scrubbed (see the top of this file). s.partlyScrubbed tells Scrub
-		// and ScrubPending that work remains.
+		// Even an unfinished revision is recorded as scrubbed (see the top of this file).
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -8,12 +8,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// An entry that is too long for the log arrives in pieces (docs/protocol.md, 2). The pieces are stored in the 's' table
-// until the last one arrives, so they are part of the group's state. Between two pieces, it is therefore safe to
-// truncate the log, apply a raft configuration change, or send a snapshot.
+// The pieces of a large entry are part of the group's state until the last one arrives (docs/protocol.md, 2). So it is
+// safe to truncate the log, change the raft configuration or send a snapshot between two pieces.
 
-// Stage stores the next piece of a large entry that is split across several raft log entries. The caller must not
-// modify piece afterwards.
+// Stage stores the next piece of a large entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
 	// NB: force append to copy the slice. A Batch that was discarded may share the backing array.
@@ -36,8 +34,7 @@ func (b *Batch) Unstage() error {
 	return nil
 }
 
-// Staged returns the stored pieces of an incomplete entry. A large entry arrives in pieces, one per raft log entry (see
-// [Batch.Stage]). Only the applying goroutine may call Staged.
+// Staged returns the stored pieces of an incomplete entry. Only the applying goroutine may call it.
 func (s *Store) Staged() [][]byte { return s.staged }
 
 // StagedBytes returns the total size of the stored pieces of an incomplete entry; see [Batch.Stage]. Any goroutine may

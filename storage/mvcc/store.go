@@ -24,27 +24,22 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which [Store.Scrub] has deleted compacted versions.
 	scrubbed atomic.Int64
-	// scrubbing is the revision up to which [Store.Scrub] has started to delete compacted versions. It advances before
-	// the deletion, whereas Store.scrubbed advances afterwards. See [Store.CompleteFrom].
+	// scrubbing is like scrubbed, but advances before the deletion. See [Store.CompleteFrom].
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while Scrub has processed only some of the changes at revision Store.scrubbed. If a
-	// revision has very many changes, Scrub records it as scrubbed before processing them all (see scrublong.go).
+	// partlyScrubbed is set while the revision recorded in scrubbed is unfinished (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once [Store.Scrub] has scrubbed revision Store.scrubbed again, after a start or a raft snapshot.
-	// The repetition is needed because Scrub can record a revision as scrubbed before the work is done, and the work
-	// might have been cut short. Guarded by scrubMu.
+	// resumed is set once Scrub has repeated the last scrubbed revision, as it must after Open or a raft snapshot (see
+	// scrublong.go). Guarded by scrubMu.
 	resumed bool
-	// roundChanges limits how many changes [Store.Scrub] examines in one round of deleting compacted versions. 0 means
-	// no limit. Scrub adjusts the limit so that a round copies at most Keeper.MaxRoundBytes to the history.
+	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount counts the raft snapshots that have replaced the store's rows. Readers and Scrub compare it before
-	// and after their work, to detect a concurrent snapshot. [Ingest.Commit] increments it under scrubMu.
+	// ingestCount counts the ingested raft snapshots, so that readers and Scrub can detect a concurrent one. It changes
+	// under scrubMu.
 	ingestCount atomic.Int64
-	// beforeViewHook is a test hook, and may be nil. Store.view loads the pending BulkDeletes, calls the hook, and then
-	// opens the iterator.
+	// beforeViewHook, if set by a test, runs just before Store.view opens its iterator.
 	beforeViewHook func()
 	// keeper receives the compacted versions that Scrub is about to delete. It is nil until SetKeeper is called.
 	keeper Keeper
@@ -52,37 +47,33 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes (bulk.go). After Open, only WriteTombstones and the applying goroutine change
-	// it. WriteTombstones locks both scrubMu and commitMu, so the applying goroutine needs only one of these locks.
+	// bulk holds the pending BulkDeletes. It has two writers: WriteTombstones holds both scrubMu and commitMu, and the
+	// applying goroutine holds either.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
-	// worked is the progress counter that WorkDone returns. It increases while the store is counting a large number of
-	// keys or applying a large log entry.
+	// worked is the progress counter that WorkDone returns.
 	worked atomic.Int64
 
 	// applied is the position of the last applied log entry. The applying goroutine owns it.
 	applied Applied
-	// decided is the revision of the last compaction applied from the raft log. That compaction might not have taken
-	// effect yet (see DeferCompactions). The applying goroutine owns this field.
+	// decided is the revision of the last compaction in the log, which might not be in effect yet. The applying
+	// goroutine owns it.
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
-	// staged holds the pieces of an incomplete entry. An entry arrives in pieces if it is too large for a single raft
-	// entry (see staged.go). The applying goroutine owns this field.
+	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished tracks a log entry that is being written in several batches (see [Store.IsLong]). It holds the highest
-	// revision written so far, or 0 if there is no such entry. It is an in-memory copy of the metaUnfinished row. The
-	// applying goroutine owns it.
+	// unfinished is the highest revision written so far by an entry that takes several batches, or 0 if there is no
+	// such entry. The applying goroutine owns it.
 	unfinished int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
-	// deferred is set by DeferCompactions. A compaction then takes effect when Compact is called, instead of when its
-	// log entry is applied.
+	// deferred is set by DeferCompactions.
 	deferred bool
 
 	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
@@ -133,11 +124,9 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes compactions take effect only when [Store.Compact] is called. The caller can thus wait until
-// the other groups have reached the compaction's revision. By default, a compaction takes effect as soon as the store
-// applies its log entry.
-//
-// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
+// DeferCompactions makes compactions take effect only when [Store.Compact] is called, so that the caller can wait for
+// the other groups. It must be called before the store is used. It returns the revision of the last compaction in the
+// log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -182,9 +171,8 @@ func (s *Store) Applied() Applied { return s.applied }
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the last multi-group change that the core group has decided. It returns the change's ID, and its
-// encoded effects on the groups other than core (see [Batch.SetDecision]). The ID is 0 if there has been no such
-// change.
+// Decision returns the ID of core's last decision, or 0 if there is none. others holds the decision's encoded effects
+// on the other groups.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {
@@ -196,8 +184,7 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 	return binary.BigEndian.Uint64(row), row[8:], nil
 }
 
-// Members calls fn with the ID and the stored description (row) of each cluster member. An empty row marks a removed
-// member. fn may retain row.
+// Members calls fn for each cluster member. An empty row marks a removed member. fn may retain row.
 func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
 	return s.each(lower, upper, func(key, row []byte) error {
@@ -209,8 +196,7 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	})
 }
 
-// Closed returns the revision last stored by [Batch.SetClosed], or 0 if there is none. Every group has applied its
-// changes up to that revision.
+// Closed returns the closed revision last stored by [Batch.SetClosed], or 0 if there is none.
 func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
 
 // DurableApplied returns the applied position that is on disk, and would survive a crash.

@@ -10,11 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Not every revision has a timestamp. The sequencer stamps a write if its group's last timestamp is at least a second
-// old (see storage/evaluate). So an unstamped revision was created within a second of its group's previous timestamp.
+// The sequencer stamps a write only if its group's last timestamp is at least a second old. So an unstamped revision
+// was created within a second of the previous timestamp.
 //
-// The timestamps are in the raft log, so all members agree on them. They come from the sequencer's clock, and may go
-// backwards when another member becomes the sequencer.
+// All members agree on the timestamps, but they may go backwards when the sequencer changes.
 
 // Moment is a revision and the time of its creation.
 type Moment struct {
@@ -62,8 +61,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n revisions with their timestamps, in revision order. It starts at the last stamped revision at
-// or below rev. If all stamped revisions are above rev, it starts at the oldest of them.
+// Moments returns up to n moments in revision order. It starts with the last one at or below rev, or else with the
+// oldest.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -81,8 +80,7 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	return all, it.Error()
 }
 
-// MomentOf returns the latest [Moment] with a revision at or below rev. Only some revisions have a recorded time, so
-// the result's time approximates the creation time of rev. ok is false if there is no such Moment.
+// MomentOf returns the last [Moment] at or below rev. ok is false if there is none.
 func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -92,8 +90,7 @@ func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	return momentAt(it, it.SeekLT(s.group.timeKey(nil, rev+1)))
 }
 
-// MomentAfter returns the first revision whose recorded time is after t, along with that time. ok is false if there is
-// none.
+// MomentAfter returns the first [Moment] after t. ok is false if there is none.
 func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -118,8 +115,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes all but the last of the timestamps that are older than t, even if their revisions can still be
-// read. That one timestamp stays, because it also dates the unstamped revisions that follow it.
+// ForgetTimes deletes the timestamps older than t, even if their revisions can still be read. It keeps the last one,
+// which dates the unstamped revisions that follow.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -42,8 +42,7 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions have a gap that might be legal, but core is too far behind to tell (see
-	// checkPredecessor). Verify then returns ErrUnfinished.
+	// isUndecided is set if core is too far behind to tell whether a gap in a key's versions is legal.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -68,12 +67,10 @@ type version struct {
 var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
 	"start the member to finish the change, then stop the member and try again")
 
-// Verify checks all rows of the store against the package's invariants, and calls onDamage for each violation. It
-// returns an error only if it cannot finish the check, for example because a read fails. The error is ErrUnfinished if
-// a partly applied change prevents the check.
+// Verify checks all rows against the package's invariants, and calls onDamage for each violation. An error, such as
+// [ErrUnfinished], means that it could not finish the check.
 //
-// ownsKey must report whether a key belongs to the group. The store must not change during the call. Verify uses little
-// memory.
+// ownsKey reports whether a key belongs to the group. The store must not change during the call.
 func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
 	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
 		return Rows{}, ErrUnfinished
@@ -91,8 +88,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Look for index rows that refer to no stored version. v.revsFound is the number of index rows that were
-			// found while checking the versions. If the index has no other rows, there is nothing to look for.
+			// The index has orphaned rows only if the counts differ.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -143,8 +139,7 @@ func (v *verifier) table(table byte, fn func(key, row []byte) error) error {
 	})
 }
 
-// checkTableIDs checks that each of the group's rows has a known table ID. This ID is the byte of the row's key that
-// identifies the kind of row (see doc.go).
+// checkTableIDs checks that each of the group's rows belongs to a known table.
 func (v *verifier) checkTableIDs() error {
 	lower, upper := v.group.span()
 	it, err := v.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -228,9 +223,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// Gaps between a key's versions are legal up to the compacted revision. A migration creates such a gap and
-			// compacts in the same multi-group change. The compaction is core's part of that change, and core is behind
-			// this group. So the gap might be legal.
+			// The gap might be legal: a migration covers its gaps with a compaction, which core might not have applied
+			// yet.
 			v.isUndecided = true
 			return
 		}
@@ -238,8 +232,7 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted, and Scrub has yet to delete it. Do not compare it with the newer version,
-		// because a migration may have skipped versions between the two.
+		// The older version is compacted. A migration may have skipped versions between the two.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -284,7 +277,7 @@ func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	return err
 }
 
-// attachment verifies that the lease index has an entry (an 'a' row) for the given key, if the key has a lease.
+// attachment checks that a key with a lease is in the lease index.
 func (v *verifier) attachment(user []byte, lease int64) error {
 	if lease == 0 {
 		return nil
@@ -336,13 +329,7 @@ func (v *verifier) attachRow(key, _ []byte) error {
 	return nil
 }
 
-// checkSmallTables checks the tables that hold no client keys:
-//   - members
-//   - leases, and the groups that use each lease
-//   - metadata
-//   - the pieces of an incomplete log entry
-//   - revision timestamps
-//   - records of cluster data
+// checkSmallTables checks the tables that hold no client keys.
 func (v *verifier) checkSmallTables() error {
 	nothing := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
@@ -428,9 +415,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last is the version that was most recently passed to fn.
 	var last *Head
-	// maybeEmitTombstone calls fn with a tombstone if a pending BulkDelete deleted the key between the version that fn
-	// got most recently and revision upTo, inclusive. The real tombstone is not written yet, so this one has no
-	// sub-revision.
+	// maybeEmitTombstone calls fn with a tombstone if a pending BulkDelete deleted the key in (last.Mod, upTo]. The
+	// tombstone has no sub-revision yet.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -8,15 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version of the keys in span, including compacted versions that [Store.Scrub] has
-// not deleted yet. Versions visits the keys in order, and each key's versions from newest to oldest. The Version passed
-// to fn is valid only during that call.
+// Versions calls fn for every stored version in span, compacted or not, by key and then newest first. The Version is
+// valid only during the call. filter, if not nil, selects versions before their values are read.
 //
-// If filter is not nil, it selects versions before their values are read. An error from filter or fn ends the
-// iteration.
-//
-// A [BulkDelete] writes its tombstones lazily, so Versions first writes any that are missing up to revision upTo. If
-// that fails with ErrBulkDiffers, no callback has run, and the caller may retry.
+// Versions first finishes the bulk deletes up to revision upTo. If that fails with ErrBulkDiffers, no callback has run,
+// and the caller may retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -28,11 +24,8 @@ func (s *Store) Versions(
 // ErrNoTombstones means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
 var ErrNoTombstones = errors.New("mvcc: cannot read key versions until a bulk delete has written its tombstones")
 
-// VersionsIn calls fn for every version of the keys in span. It reads from db, which is the store's database or a copy
-// of it.
-//
-// VersionsIn needs all tombstones in span up to revision upTo, but a [BulkDelete] writes its tombstones in the
-// background. If any are still missing from db, VersionsIn returns ErrNoTombstones without calling fn.
+// VersionsIn is like [Store.Versions], but reads from db, which is the store's database or a copy of it. If span lacks
+// tombstones up to revision upTo, it returns ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -82,10 +75,8 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim iterates over the keys in span that have a stored version, and lets the callback skip ahead. The callback
-// receives a key, and returns a seek position. Skim continues with the first key at or after that position.
-//
-// The key is valid only during the callback.
+// Skim calls fn for the keys in span that have a stored version. fn returns the key to seek to next. Its argument is
+// valid only during the call.
 func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
@@ -96,8 +87,7 @@ func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from [
 	})
 }
 
-// eachRow positions an iterator on the first version in span. It then calls the step function until that function
-// returns false. Each call must advance the iterator.
+// eachRow starts at the first version in span, and calls step until it returns false. step must advance the iterator.
 func (s *Store) eachRow(
 	ctx context.Context, rows iterOpener, span Span, step func(*engine.Iterator) (more bool, err error),
 ) (err error) {
@@ -120,8 +110,7 @@ func (s *Store) eachRow(
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens a view that contains every tombstone in span, up to revision upTo. If pending bulk
-// deletes have not written all of these tombstones yet, viewWithTombstones writes them first.
+// viewWithTombstones opens a view with all tombstones in span up to revision upTo. It first writes any missing ones.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
 		// NB: check again after FinishDeletes. A raft snapshot can make a finished bulk delete pending again.
