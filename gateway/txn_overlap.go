@@ -8,15 +8,12 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction must not change a key twice. So a put conflicts with any other put or delete of the same key, at any
-// depth of nesting. The two branches of a nested transaction do not conflict, because only one of them runs. Deletes
-// may overlap, because the second delete finds nothing.
+// A transaction must not change a key twice, at any depth of nesting. Deletes may overlap each other. So may the two
+// branches of a transaction, because only one of them runs.
 //
-// The check in this file is stricter than etcd's, which misses two conflicts:
-//   - A nested transaction puts a key, and the next nested transaction deletes the key. etcd notices the conflict only
-//     if the delete comes first.
-//   - A put conflicts with a delete whose range end is "\x00". This range end means "no upper bound", but etcd's check
-//     treats it as an ordinary key.
+// etcd's check misses two conflicts that this one finds:
+//   - A nested transaction puts a key, and a later one deletes it.
+//   - A put falls into a deleted range with no upper bound ("\x00").
 //
 // In both cases etcd fails when it applies the transaction, and again at every restart.
 
@@ -136,8 +133,8 @@ func checkSmall(ops []*pb.RequestOp) error {
 	return nil
 }
 
-// changesOf collects the puts and deletes in ops, including those of nested transactions. It returns an error if ops
-// could change a key twice. It takes O(n log n) time for each level of nesting.
+// changesOf collects the puts and deletes in ops, and fails if they conflict. It takes O(n log n) time for each level
+// of nesting.
 func changesOf(ops []*pb.RequestOp) (changes, error) {
 	var all changes
 	for i, op := range ops {
@@ -167,18 +164,14 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check returns an error if one operation puts a key, and another operation puts or deletes it. A nested transaction
-// counts as one operation. check also sorts c.puts and c.dels, and removes duplicates from c.puts.
+// check returns an error if changes with different owners conflict. It also sorts c and removes duplicate puts.
 func (c *changes) check() error {
-	// The owner of a change is the top-level operation that contains it. Changes with the same owner come from one
-	// nested transaction, and need no check here: changesOf has already checked each branch of that transaction. The
-	// two branches cannot conflict with each other, because only one of them runs.
+	// Changes with the same owner come from one nested transaction, which changesOf has already checked.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep over the puts and deletes in key order. The variable farthest points to the delete whose range ends last,
-	// among those seen so far. A put with the same owner as that delete is checked against runnerUp instead: the delete
-	// that ends last among those of other owners.
+	// Sweep in key order. Of the deletes seen so far, farthest ends last. runnerUp ends last among those with a
+	// different owner than farthest.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -201,8 +194,7 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Consider the deletes that start at or before the put's key, and belong to another top-level operation. Test
-		// only the one that ends last: if it does not reach the key, none of them does.
+		// Of the other owners' deletes, it is enough to test the one that ends last.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

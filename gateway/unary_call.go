@@ -9,8 +9,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// unaryCall does the bookkeeping of a unary call: metrics, tracing, logging of slow calls, and recovery
-// from panics. Server.unary and asyncCall both use it.
+// unaryCall does the bookkeeping of a unary call: metrics, tracing, logging and panic recovery.
 type unaryCall struct {
 	server  *Server
 	ctx     context.Context //nolint:containedctx // It is the call's context.

@@ -9,8 +9,7 @@ import (
 )
 
 const (
-	// maxTxnDepth limits the nesting of transactions. Each level of nesting also counts against MaxTxnOps, which is 128
-	// by default. So maxTxnDepth mainly matters if MaxTxnOps has been raised.
+	// maxTxnDepth limits the nesting of transactions, even if MaxTxnOps has been raised.
 	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
@@ -86,9 +85,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps checks that r does not have too many comparisons and operations, and validates each of them. maxOps
-// limits each single list: Compare, Success and Failure. *opsLeft limits the total for the whole request, including
-// nested transactions. checkTxnOps subtracts r's comparisons and operations from *opsLeft.
+// checkTxnOps validates r's comparisons and operations. maxOps limits the length of each list. *opsLeft is the
+// remaining budget of the whole request.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -102,8 +100,7 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			// As in etcd, the limit for a nested transaction is its parent's limit minus the length of the parent's
-			// longest list (Compare, Success or Failure).
+			// As in etcd, the parent's longest list counts against the limit of a nested transaction.
 			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}
@@ -128,8 +125,7 @@ func checkOp(op *pb.RequestOp, maxOps, maxDepth int, total *int) error {
 	}
 }
 
-// checkLeaseGrant refuses only a TTL that is too large. A TTL that is too small, or negative, is later raised to the
-// minimum.
+// checkLeaseGrant refuses a TTL that is too large. One that is too small is later raised to the minimum.
 func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
 	if r.GetTTL() > maxLeaseTTL {
 		return rpctypes.ErrGRPCLeaseTTLTooLarge
@@ -178,8 +174,7 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	return checkSize(r, limit)
 }
 
-// checkSize refuses r if its log entry would be larger than limit. Computing the exact size is slow, so checkPutSize
-// and checkTxnSize first try a cheap estimate.
+// checkSize refuses r if its log entry would be larger than limit. It is exact, but slow.
 func checkSize(r proto.Message, limit int) error {
 	if proto.Size(r)+logOverhead > limit {
 		return rpctypes.ErrGRPCRequestTooLarge

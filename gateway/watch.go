@@ -18,11 +18,9 @@ import (
 const (
 	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests limits a stream's backlog of unhandled requests. The server stops receiving while the backlog is
-	// full, for example if the client reads no answers.
+	// maxWatchRequests is the backlog of unhandled requests at which a stream stops receiving.
 	maxWatchRequests = 16
-	// maxEndedIDs limits the size of watchStream.endedIDs. That set would grow forever if a client never cancelled the
-	// watches that the server has ended.
+	// maxEndedIDs limits watchStream.endedIDs, in case a client never cancels its ended watches.
 	maxEndedIDs = 1 << 16
 
 	// autoWatchID is the watch ID that a client sends to let the server choose the ID.
@@ -37,8 +35,7 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// watchServer serves etcd's Watch service (see [9] in doc.go). gateway/watchcache decides which events a watch gets,
-// and when. watchServer turns these events into responses.
+// watchServer serves etcd's Watch service (see [9] in doc.go) with events from gateway/watchcache.
 type watchServer struct {
 	*serviceBase
 	pb.UnsafeWatchServer
@@ -50,15 +47,13 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse lets one stream at a time build a large response in memory without knowing the response's size.
-	// Other streams measure their response first. They can then send it in parts, or reserve memory for it (see
+	// largeResponse lets one stream at a time assemble a large response without measuring it first (see
 	// watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes is a semaphore that limits the total memory of large responses. A stream first computes the size of
-	// such a response. It then acquires that size from the semaphore, and only then assembles the response.
+	// measuredBytes limits the total memory of the large responses that are measured and then assembled.
 	measuredBytes *semaphore.Weighted
-	// previousBytes is like measuredBytes, for responses that are large only because of their previous values. No stream
-	// waits for it. It is separate, so that these responses do not delay the streams that must wait for measuredBytes.
+	// previousBytes is like measuredBytes, for responses that only their previous values make large. It is separate so
+	// that they do not delay the others.
 	previousBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
@@ -79,8 +74,7 @@ func (s *watchServer) init() {
 	}
 }
 
-// wakeOnStop waits until the server or the [watchcache.Hub] stops, and then wakes every stream. This saves each
-// waiting stream from selecting on the two stop channels.
+// wakeOnStop wakes every stream when the server or the hub stops, so that streams need not select on the stop channels.
 func (s *watchServer) wakeOnStop() {
 	select {
 	case <-s.stopping:

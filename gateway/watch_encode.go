@@ -22,8 +22,7 @@ type eventsMessage struct {
 
 var _ wireMessage = (*eventsMessage)(nil)
 
-// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
-// not be changed.
+// These are the protobuf tags of etcd's WatchResponse and ResponseHeader.
 const (
 	respHeader, respID, respFragment, respEvents    = 1<<3 | 2, 2 << 3, 7 << 3, 11<<3 | 2
 	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3

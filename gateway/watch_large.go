@@ -16,22 +16,18 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events. If a client accepts fragments, the server sends the events in several
-// responses as it reads them from the store. For other clients, etcd's protocol requires a single response. There are
-// five cases:
+// One revision may have any number of events, and etcd's protocol requires them in a single response unless the client
+// accepts fragments. These rules bound the memory of such responses:
 //
-//   - Normally a stream builds the response in memory. Only one stream at a time may do this.
-//   - While one stream does so, any other stream reads its events twice. The first pass measures the response, because
-//     a gRPC message begins with its length. The second pass sends the message in parts, so the response is never in
-//     memory as a whole.
-//   - With grpc-go, JSON or compression, a message cannot be sent in parts. After measuring, such a stream waits for
-//     room to build its response in memory. Config.MaxWatchResponseBytes limits the total size of these responses.
-//   - If only the previous values make the revision large (see sendEvents), a stream that has measured its response
-//     builds it in memory, within a separate limit. Beyond that limit, the previous two cases apply.
-//   - If a response exceeds the size limit of gRPC clients, the server ends the watch as compacted. The client then
-//     lists the keys again. (A client of etcd would ask for the same events forever.)
+//   - One stream at a time may simply assemble its response in memory.
+//   - Other streams measure their response first, because a gRPC message begins with its length. They then read the
+//     events again, and send the message in parts.
+//   - With grpc-go, JSON or compression, a message cannot be sent in parts. Such a stream waits for room to assemble
+//     it, within Config.MaxWatchResponseBytes.
+//   - If a response is too large for gRPC clients, the watch ends as compacted, and the client lists the keys again. A
+//     client of etcd would retry forever.
 //
-// In all cases, the server ends the call if the client stops reading, just as for a list (stall_guard.go).
+// The server ends the call if the client stops reading (stall_guard.go).
 
 const (
 	// responseBufferBytes is the minimum size of each buffer into which a [wholeResponse] is encoded.
@@ -46,9 +42,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a response cannot be completed, because it does not have the length that was
-	// announced for it. This happens if a compaction removes PrevKvs meanwhile. The code Unavailable makes the client
-	// resume its watches.
+	// errResponseChanged means that a response no longer has its measured length, because a compaction has removed
+	// PrevKvs. The code Unavailable makes the client resume its watches.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -117,8 +112,7 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// eventEncoder returns a callback for reading the events of a large revision. The callback encodes each event for w,
-// and calls emit with the result. It fails once the server is stopping.
+// eventEncoder returns a callback that encodes each event for w and passes it to emit.
 func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.isStopping() {
@@ -159,8 +153,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// Only the previous values are large, and there is room for them. Prefer to assemble the response: a compaction
-		// would break off a response in parts, but merely shortens an assembled one.
+		// Only the previous values are large. Prefer to assemble the response, because a compaction would abort one
+		// that is sent in parts.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
@@ -180,8 +174,7 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		// Start the response only when its first part is ready. If a compaction interrupts the read before then, the
-		// watch can still be cancelled cleanly, because the client has not received half a message.
+		// Start the message as late as possible. Until then, a compaction can still cancel the watch cleanly.
 		if out == nil {
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
@@ -290,8 +283,7 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add appends n bytes to the response. It calls encode with a buffer that has room for n more bytes. encode must append
-// the bytes and return the extended buffer.
+// add extends the response by n bytes, which encode must append to the given buffer.
 func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.size += n
 	last := len(r.parts) - 1

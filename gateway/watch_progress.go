@@ -10,18 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// kube-apiserver answers a consistent GET or LIST from its cache. To learn the current revision, it first reads the
-// resource's root key, such as /registry/pods. It then waits until its watch of /registry/pods/ has reached that
-// revision. With etcd this takes up to 100 ms, the interval at which kube-apiserver requests progress notifications. In
-// this server, the read of the root key triggers a notification:
+// To serve a consistent read from its cache, kube-apiserver reads the resource's root key, such as /registry/pods. It
+// then waits until its watch has reached the revision of that read. With etcd this takes up to 100 ms, the interval of
+// its progress requests.
 //
-//  1. Range passes the root key and the revision to ProgressWanted on every member. The watch may be on any
-//     of them, because etcd's client spreads its calls over all endpoints.
-//  2. ProgressWanted records the revision in the resource's watches, and wakes their streams.
-//  3. A stream sends a progress notification once the watch has received all events up to the revision. It
-//     skips the notification if the last event already had that revision or a later one.
-//
-// If any step is lost, the read is merely slower, because kube-apiserver still asks for progress.
+// Here, the read of the root key itself triggers a progress notification. Every member is told, because the watch may
+// be on any of them. If that message is lost, the read is merely slower.
 
 // resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
@@ -34,16 +28,14 @@ type resourceWatches struct {
 
 // watchProgress tracks the progress notifications that kube-apiserver awaits on a watch of a whole resource.
 type watchProgress struct {
-	// root is the path of the watched resource without the trailing slash, such as /registry/pods. It is "" if the
-	// watch is not registered in resourceWatches.
+	// root is the resource's root key, such as /registry/pods, or "" if the watch is not in resourceWatches.
 	root string
 	// wantedRev is the highest revision that kube-apiserver is waiting for.
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. It stays fixed until then. A watch that chased
-	// wantedRev might never catch up, because each read by kube-apiserver can raise it. Only the stream's goroutine
-	// uses awaitedRev.
+	// awaitedRev is the revision that the next notification must reach. Unlike wantedRev it stays fixed until then, or
+	// the watch might never catch up. Only the stream's goroutine uses it.
 	awaitedRev int64
 }
 
@@ -56,8 +48,8 @@ func (rw *resourceWatches) isRootKey(key []byte) bool {
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
-// maybeWantProgress asks a resource's watches to report progress, if r is a linearizable read of the resource's root
-// key, such as /registry/pods. revision is the revision at which r was answered.
+// maybeWantProgress asks a resource's watches to report progress at revision, if r is a linearizable read of its root
+// key.
 func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.resourceWatches.isRootKey(r.Key) {
 		s.store.RequestProgress(r.Key, revision)
@@ -65,8 +57,8 @@ func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted asks this member's watches on a resource to send a progress notification once they reach revision.
-// root is the resource's path without the trailing slash, such as /registry/pods. ProgressWanted does not block.
+// ProgressWanted asks this member's watches on a resource, such as /registry/pods, to report progress once they reach
+// revision. It does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	s.kv.resourceWatches.wantProgress(root, revision)
 }
@@ -82,8 +74,7 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	}
 }
 
-// raiseWantedRev notes that the client needs a progress notification at revision or later. It returns false if such a
-// notification is already pending, or if the watch has already reported that revision.
+// raiseWantedRev raises wantedRev to revision. It returns false if that revision is already wanted or reported.
 func (p *watchProgress) raiseWantedRev(revision int64) bool {
 	for {
 		before := p.wantedRev.Load()
@@ -129,15 +120,13 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below is costly if there are many watches, so a busy stream usually skips the loop. For example, with
-	// 100 watches about one call in 100 runs the loop. An idle stream runs the loop at once.
+	// The loop is costly, so a busy stream with n watches runs it only about once in n turns.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
 	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
 	for w := range ws.progressWatches {
-		// Call pushProgressOf twice, because each call sends at most one notification. Two can be due: one left over
-		// from an earlier request for progress (awaitedRev), and one for the newest request (wantedRev).
+		// Two notifications can be due: one for awaitedRev, and one for a newer wantedRev.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err
@@ -147,8 +136,7 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	return nil
 }
 
-// pushProgressOf sends the next progress notification that was requested for w. If w has not yet reached the
-// requested revision, the notification stays pending.
+// pushProgressOf sends w's next progress notification, if w has reached the requested revision.
 func (ws *watchStream) pushProgressOf(w *watch) error {
 	p := &w.progress
 	reported := p.reportedRev.Load()

@@ -49,13 +49,11 @@ type Authority struct {
 	// failedReads throttles the log lines about an unreadable auth table, which each request tries to read again.
 	failedReads throttle.Throttle
 
-	// state is a cache of the users and roles. A change of the auth table resets it to nil until the table is read
-	// again. Writers hold stateMu; readers need no lock.
+	// state caches the users and roles. It is nil if they must be read again. Writers hold stateMu.
 	state atomic.Pointer[auth.State]
 	// invalidations counts the calls of Invalidate. Writers hold stateMu.
 	invalidations atomic.Uint64
-	// stateMu makes Invalidate and maybeCache atomic with respect to each other. It is never held during a read of the
-	// store, and no other lock is taken while it is held.
+	// stateMu serializes Invalidate and maybeCache. Its holder must not read the store or take another lock.
 	stateMu sync.Mutex
 	// mu is held while auth.Table is read from the store. It is taken before stateMu and the store's locks.
 	mu sync.Mutex
@@ -123,8 +121,7 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	return a.load(version, rows, nil), nil
 }
 
-// load decodes the table of users and roles. If err is not nil or decoding fails, it returns a state that
-// permits nothing.
+// load decodes the auth table. On any error, including err, it returns a state that permits nothing.
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
@@ -137,10 +134,8 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check identifies the caller and checks its permission with the given [Rule]. It checks once, against this member's
-// users and roles, which may be stale. ([Authority.Write] also asks the store to confirm that they are current.)
-//
-// Use Check for requests that return only local data, and for requests that etcd also checks only locally.
+// Check checks the caller's permission against this member's users and roles, which may be stale. Use it for requests
+// that return only local data, or that etcd also checks locally.
 func (a *Authority) Check(ctx context.Context, may Rule) error {
 	by, err := a.Identify(ctx)
 	if err != nil {
@@ -159,33 +154,29 @@ func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write calls fn if the rule permits the request.
-//
-// fn receives the version of the auth table that was used for the check, and must pass it to the store. If fn returns
-// evaluate.ErrRecordsChanged, Write starts over with the latest users.
+// Write calls fn if the rule permits the request. fn must pass the checked version of the auth table to the store. If
+// fn returns evaluate.ErrRecordsChanged, Write starts over with the latest users.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read calls fn if the given [Rule] permits the read. As in [Authority.Write], fn returns evaluate.ErrRecordsChanged if
-// the users have changed since the permission check. Read then checks again, and calls fn again.
+// Read is like [Authority.Write], but for reads.
 //
-// NB: fn must not return that error after it has sent anything to the client.
+// NB: fn must not return evaluate.ErrRecordsChanged after it has sent anything to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token's auth revision is ahead of this member's, for example because another cluster issued it. Copy
-			// a quirk of etcd: it accepts such a token for writes, but refuses reads with this misnamed error.
+			// The token is newer than this member's users. Like etcd, accept it for writes, but refuse reads with this
+			// misnamed error.
 			err = auth.ErrAuthOldRevision
 		}
 		return err
 	}, fn)
 }
 
-// run implements Write and Read: it checks the caller's permission, and then performs the request. This member might
-// not have applied a newly granted permission yet. So if permission is denied, run fetches the latest users and roles
-// and checks once more. If trustRefusal is set, the first denial is final.
+// run implements Write and Read. This member's users may be stale, so run confirms a refusal against the latest ones,
+// unless trustRefusal is set.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

@@ -17,8 +17,7 @@ import (
 // JSONHeader is the metadata key that marks a call that arrived as JSON.
 const JSONHeader = "grpcgateway-accept"
 
-// errWouldBlock means that a check would have to block. Only TryIdentify, and permission checks on a Caller from
-// TryIdentify, return this error.
+// errWouldBlock is returned by TryIdentify, and by checks on its Caller, instead of blocking.
 var errWouldBlock = errors.New("users: cannot authenticate or authorize the caller without blocking")
 
 // A Caller is the sender of a request.
@@ -42,15 +41,13 @@ func (c Caller) TableVersion() member.TableVersion {
 	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
-// Identify returns the caller of a gRPC call. Before it rejects a token, it fetches the latest users and checks again.
-// The fetch may block.
+// Identify returns the caller of a gRPC call. It may block to fetch the latest users.
 func (a *Authority) Identify(ctx context.Context) (Caller, error) {
 	by, err := a.identify(ctx, a.Current())
 	if err == nil {
 		return by, nil
 	}
-	// This member might not have applied the change that added the user or set the password. Try again with the
-	// latest users.
+	// This member might not know the user or the new password yet.
 	st, failed := a.latest(ctx)
 	if failed != nil || st.Version() == by.State.Version() {
 		return by, err
@@ -70,8 +67,7 @@ func (a *Authority) TryIdentify(ctx context.Context) (Caller, error) {
 	return by, err
 }
 
-// IdentifyLatest is like Identify, but uses up-to-date users and roles. It sees every change to them that was
-// acknowledged before the call.
+// IdentifyLatest is like Identify, but reads the users and roles linearizably.
 func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	st, err := a.latest(ctx)
 	if err != nil {
@@ -80,13 +76,10 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck repeats a permission check if this member's users or roles have changed since the caller was identified.
-// It also repeats the check if they cannot be read. The caller then has no permissions.
+// Recheck repeats a permission check if the users or roles may have changed since the caller was identified. It does
+// not verify the token again, so a request may outlive its token.
 //
-// If a request waits after its first check, it must call Recheck before it sends data. Otherwise it could send data
-// that was written after the permission was revoked.
-//
-// Recheck does not verify the caller's token again, so a long request may outlive its token.
+// A request that has waited must call Recheck, or it could send data that was written after its permission was revoked.
 func (c Caller) Recheck(may Rule) error {
 	if c.authority == nil {
 		return nil

@@ -20,8 +20,7 @@ import (
 // A LogIn exchanges a password for a token. It must call Authenticate through admission control (gateway/admission).
 type LogIn func(ctx context.Context, name, password string) (token string, err error)
 
-// IdentifyHTTP returns the caller of an HTTP request. A token or password in the Authorization header takes
-// precedence over the client certificate's common name.
+// IdentifyHTTP returns the caller of an HTTP request. The Authorization header overrides the client certificate.
 func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	ctx := r.Context()
 	md := metadata.MD{}
@@ -57,11 +56,9 @@ func (c Caller) IsKnown(r *http.Request) bool {
 	return c.User() != "" || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// MaySeeValues reports whether the response to r may contain stored values. This requires a known caller (see IsKnown)
-// or a connection from this machine.
+// MaySeeValues reports whether the response to r may contain stored values.
 func (c Caller) MaySeeValues(r *http.Request) bool {
-	// Check the Host header to prevent DNS rebinding. In that attack, a web page makes its own domain name resolve to
-	// this machine, so that a local browser sends the page's requests here.
+	// Check the Host header to prevent DNS rebinding.
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
 
@@ -85,8 +82,7 @@ func isAddress(host string) bool {
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {
-		// Reuse the cached token only if its auth revision is current. A JSON Web Token issued before a change to users
-		// or roles still passes Verify, but grants no permissions.
+		// An outdated JSON Web Token still passes Verify, but grants no permissions.
 		st := a.Current()
 		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil

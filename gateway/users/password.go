@@ -61,8 +61,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return "", err
 		}
 		if st.NeedsSecret() {
-			// After a restore from a snapshot there is no secret for signing tokens yet, so create one. Ignore
-			// ErrRecordsChanged: a concurrent login may have created the secret first.
+			// A restored cluster has no secret for signing tokens yet. A concurrent login may create it first.
 			if err := a.write(ctx, st, st.SetSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}
@@ -102,12 +101,10 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// The password is wrong. Pause for as long as bcrypt took, which halves the CPU time that guessing can use. Other
-	// guesses cannot fill the pause, because this call still counts against the limit on concurrent requests
-	// (gateway/admission).
+	// Pause for as long as bcrypt took. The call keeps its seat meanwhile, so this halves the CPU time that guessing
+	// can use.
 	if took := a.cfg.Clock.Since(start); took > 0 {
-		// Do not end the pause when the call's context is done. Otherwise an attacker could skip the pause by canceling
-		// the call.
+		// Ignore the call's context, or an attacker could skip the pause by canceling the call.
 		select {
 		case <-a.cfg.Clock.After(took):
 		case <-a.cfg.Stopping:

@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It returns an error if the permission was revoked during the
-// request. Without that error, the client would take an incomplete response for a complete one.
+// Visible reports whether the caller may read key. It fails if the permission was revoked during the request, so that a
+// partial response does not look complete.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -131,8 +131,8 @@ func (c *requestCheck) op(op *pb.RequestOp) error {
 	return nil
 }
 
-// CheckLease checks that the caller has write permission for every key attached to the given leases. The permission is
-// needed because revoking a lease deletes its keys. Keys that are attached after the call are not checked.
+// CheckLease checks that the caller may write every key now attached to the leases, because revoking a lease deletes
+// its keys.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, ids ...int64) error {
 	if Admin(by) == nil {
 		return nil
@@ -202,10 +202,8 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// This member's users and roles may be stale. Other reads detect stale users afterwards and retry, but a stream
-	// cannot be retried once it has begun. So fetch the latest users now, unless the read is serializable.
-	//
-	// A member without users skips the fetch. If users appear later, RecheckStream checks the caller's permission.
+	// A stream cannot be retried if the users turn out to be stale, so fetch the latest ones now. A member without
+	// users relies on RecheckStream instead.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -215,11 +213,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream completes the check of CheckStream. Call it before each message of a streamed range.
-//
-// A member that knows no users admits every stream. But that member might be lagging, and users might exist. If users
-// have appeared since CheckStream ran, RecheckStream checks the caller's permission. It ignores all other changes to
-// users and roles.
+// RecheckStream checks the caller's permission if this member knew no users at CheckStream, but does now. The member
+// may have been lagging. Call it before each message of a streamed range.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil
