@@ -21,17 +21,13 @@ type seqState struct {
 	number uint64
 	// hold is the callback that was passed to [Group.Hold]. The loop calls it once no log entries are in flight.
 	hold func()
-	// held is set while [Group.Hold] has paused evaluation. The loop sets it just before calling Hold's callback, and
-	// [Group.Release] clears it.
+	// held is set while [Group.Hold] has paused evaluation.
 	held bool
-	// queueFirst gives the queued requests a turn between two pauses of evaluation ([Group.Hold]). Each multi-group
-	// request causes such a pause, so a series of them could otherwise starve the queue.
+	// queueFirst gives the queue a turn before the next [Group.Hold], so that multi-group requests cannot starve it.
 	queueFirst bool
-	// drain is set when a request must wait for unapplied changes ([evaluate.ErrDrain]). It pauses evaluation until all
-	// entries in flight are applied.
+	// drain pauses evaluation until all entries in flight are applied (see [evaluate.ErrDrain]).
 	drain bool
-	// lead and term are raft's leader and term when the entries in flight were last proposed. If either changes, the
-	// entries are proposed again.
+	// lead and term are raft's leader and term when the entries in flight were last proposed.
 	lead, term uint64
 	// quiet counts the ticks for which the entries in flight have made no progress (see quietTicks).
 	quiet int
@@ -40,8 +36,7 @@ type seqState struct {
 	dropped bool
 }
 
-// Fence proposes a fence: the entry that starts a new epoch, with this member as the sequencer. Observer.Fenced is
-// called when the fence is applied.
+// Fence proposes the fence of a new epoch. Observer.Fenced is called when it is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {
@@ -55,9 +50,7 @@ func (g *Group) Fence(epoch uint64) {
 
 // Begin lets the group evaluate requests.
 //
-// REQUIRES: the group has applied the first entry of this epoch (see [Group.Fence]).
-//
-// REQUIRES: the group has applied its part of every multi-group change that the core group has decided.
+// REQUIRES: the group has applied the epoch's fence, and its part of every multi-group change that core has decided.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -92,10 +85,9 @@ func (g *Group) failQueue(err error) {
 	g.queue = g.queue[:0]
 }
 
-// Hold pauses the evaluation of requests until [Group.Release]. It calls fn on the group's loop goroutine once no
-// entries are in flight.
+// Hold pauses evaluation until [Group.Release]. The loop calls fn once no entries are in flight.
 //
-// REQUIRES: no earlier call of Hold is still in effect.
+// REQUIRES: no earlier Hold is still in effect.
 func (g *Group) Hold(epoch uint64, fn func()) {
 	g.post(func() {
 		if g.seq.epoch == epoch {
@@ -105,8 +97,7 @@ func (g *Group) Hold(epoch uint64, fn func()) {
 	})
 }
 
-// Release ends a [Group.Hold]. The evaluation of requests resumes from the currently applied state. If the hold has not
-// taken effect yet, Release cancels it.
+// Release ends a [Group.Hold], or cancels a pending one. Evaluation resumes from the applied state.
 func (g *Group) Release(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -120,16 +111,13 @@ func (g *Group) Release(epoch uint64) {
 	})
 }
 
-// Submit proposes an entry whose effects the caller has already computed. Once the entry is applied, the group's loop
-// calls onApplied with its index, unless the epoch ends first.
+// Submit proposes an entry whose effects the caller has computed. The loop calls onApplied once the entry is applied,
+// unless the epoch ends first.
 //
-// A multi-group change takes two kinds of entries:
+// For a [KindDecision], otherEffects holds the effects on the other groups. For a [KindCompletion], id is the
+// decision's ID.
 //
-//   - [KindDecision] logs the whole change in core. otherEffects holds the effects on the other groups.
-//   - [KindCompletion] logs another group's part. id is the decision's ID.
-//
-// REQUIRES: the epoch's fence is applied, and the group is not evaluating requests: [Group.Hold] has paused it, or
-// [Group.Begin] has not started it yet.
+// REQUIRES: the epoch's fence is applied, and evaluation is paused ([Group.Hold]) or has not begun.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -141,11 +129,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a quorum of members store a commit index that covers all entries applied here so far. Even
-// after a crash, these members then know that the entries are committed.
-//
-// The group's loop calls onApplied when this is done, unless the epoch ends first. SpreadCommitIndex does nothing
-// before [Group.Begin] is called.
+// SpreadCommitIndex makes a quorum durably store a commit index that covers all entries applied here. The loop then
+// calls onApplied, unless the epoch ends first. SpreadCommitIndex does nothing before [Group.Begin].
 func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -156,9 +141,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Propose an empty entry, because a member stores the leader's commit index with every entry that it appends.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// A new leader's commit index can be too low until the leader commits an entry of its own term. If the
-			// empty entry's term is appliedTerm, the leader had committed such an entry before it appended the empty
-			// entry. Otherwise try again.
+			// Try again if the term has changed. A new leader's commit index can be too low until it commits an entry
+			// of its own term.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -189,10 +173,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending proposes the entries in flight that raft has not received yet, in order.
-//
-// A large entry is proposed in pieces (see pieces.go). proposePending may stop partway through such an entry, so that
-// the unapplied pieces stay within maxFedBytes.
+// proposePending proposes the entries in flight that raft has not received yet, in order. It may stop partway through a
+// large entry, to keep the unapplied pieces within maxFedBytes.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -209,8 +191,8 @@ func (g *Group) proposePending() {
 	}
 }
 
-// proposeAgain proposes all entries in flight again if they may have been lost: after a change of the leader, or if no
-// entry was applied for a while. Replicas drop the duplicates (docs/protocol.md, 2).
+// proposeAgain proposes the entries in flight again if they may have been lost. Replicas drop the duplicates
+// (docs/protocol.md, 2).
 func (g *Group) proposeAgain() {
 	n, _ := g.applier.flight.size()
 	if n == 0 {
@@ -228,14 +210,12 @@ func (g *Group) proposeAgain() {
 	g.proposePending()
 }
 
-// quietTicks is the timeout, in ticks, for entries that were forwarded to the raft leader. If none of them is applied
-// in that time, they are presumed lost and are proposed again.
+// quietTicks is the number of ticks without progress after which entries forwarded to the leader are presumed lost.
 const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded applies while this replica forwards its entries to another member that leads the group. If this
-	// replica is the leader, its own disk sets the pace instead (see canEvaluate).
+	// maxForwarded applies while another member leads the group. A leader is paced by its disk instead.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -280,8 +260,7 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// A leader normally evaluates one batch, and then waits for its log write. A batch that changes nothing needs no
-	// write, so the next batch can follow at once.
+	// A leader waits for its log write after each batch, unless the batch changed nothing.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
@@ -294,8 +273,7 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the request size, in bytes, from which preallocating a buffer does not pay off, because the buffer
-// must be zeroed.
+// largeRequest is the request size, in bytes, from which preallocating a buffer does not pay off.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -336,8 +314,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// A redirect only makes the member run the request in another way, and never reaches the client. So return it
-		// at once. Other errors may reveal uncommitted writes, so they wait like any answer.
+		// Return a redirect at once, since it never reaches the client. Other errors must wait, because they may reveal
+		// uncommitted writes.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -370,15 +348,14 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err only tells the member to run the request in another way: as a multi-group request, or
-// as a bulk delete whose keys are counted first.
+// isRedirect reports whether err only tells the member to run the request in another way.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing, such as a failed compare. Their answers may reveal uncommitted
-// writes, so the answers are held back until the entries in flight are applied.
+// answerUnchanged answers requests that changed nothing, such as a failed compare. The answers may reveal uncommitted
+// writes, so they wait until the entries in flight are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -390,11 +367,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member is still the sequencer. Otherwise a new sequencer may have acknowledged writes that
-	// these requests did not see.
-	//
-	// Waiting for the entries in flight is not enough. This group can still commit them after the new sequencer has
-	// acknowledged writes.
+	// Confirm that this member is still the sequencer, or the requests may have missed a new sequencer's writes.
+	// Waiting for the entries in flight is not enough: they can still commit after those writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -410,8 +384,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	})
 }
 
-// unconfirmed holds requests that changed nothing. Their answers wait until a quorum confirms that this member is still
-// the sequencer (see [Group.answerUnchanged]).
+// unconfirmed holds requests that changed nothing, until a quorum confirms that this member is still the sequencer.
 type unconfirmed struct{ proposals []*Proposal }
 
 func (u *unconfirmed) fail(err error) {
@@ -420,8 +393,7 @@ func (u *unconfirmed) fail(err error) {
 	}
 }
 
-// answerApplied answers the requests in ps as soon as all log entries that are now in flight are applied. It does not
-// block. It is for requests that changed nothing.
+// answerApplied answers ps once the entries now in flight are applied. It does not block.
 func (g *Group) answerApplied(ps []*Proposal) {
 	if len(ps) == 0 || g.applier.flight.wait(ps) {
 		return
@@ -430,8 +402,7 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained continues the work that waits for all entries in flight to be applied: a request that must read their
-// effects, or a pending [Group.Hold]. The hold goes first, unless the queue has its turn (seqState.queueFirst).
+// resumeIfDrained ends a drain, and starts a pending [Group.Hold], if no entries are in flight.
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

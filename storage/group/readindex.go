@@ -6,8 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// read is a request to confirm that this replica is still the group's leader. Several such requests can share one
-// ReadIndex call to raft.
+// read is a request to confirm that this replica is still the group's leader.
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {
@@ -15,14 +14,13 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue confirms leadership for reads in batches. One round of heartbeats runs at a time, and all reads that arrive
-// during it share the next round (Ongaro, "Consensus: Bridging Theory and Practice", 6.4). Only the group's loop uses
-// the queue.
+// readQueue confirms leadership in batches: all reads that arrive during one round of heartbeats share the next
+// (Ongaro, "Consensus: Bridging Theory and Practice", 6.4). Only the loop uses the queue.
 type readQueue struct {
 	waiting []*read
 	// asked holds the reads that the current round of heartbeats will confirm.
 	asked []*read
-	// number identifies the current round of heartbeats, which confirms leadership for a batch of reads.
+	// number identifies the current round of heartbeats.
 	number uint64
 	// ticks is the number of raft ticks since the pending ReadIndex request was last sent.
 	ticks int
@@ -35,8 +33,8 @@ func (q *readQueue) leaderChanged(g *Group) {
 	}
 }
 
-// serve issues one ReadIndex request for all waiting reads, unless an earlier request is still unanswered. It repeats a
-// request that has had no answer for an election timeout.
+// serve issues one ReadIndex request for all waiting reads, unless a request is pending. It repeats a pending request
+// after an election timeout.
 func (q *readQueue) serve(g *Group) {
 	if len(q.asked) == 0 && len(q.waiting) == 0 || len(q.asked) > 0 && q.ticks <= g.cfg.ElectionTicks {
 		return
@@ -45,8 +43,7 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Start a new round only if the last one was answered. Otherwise resend the last request with the same ID, so that
-	// a late answer to the first attempt still counts.
+	// A repeated request keeps its number, so that a late answer to the first attempt still counts.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

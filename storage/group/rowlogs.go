@@ -24,8 +24,8 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs stores raft logs as rows in Pebble, with Pebble's write-ahead log. Older data directories use RowLogs until
-// every member supports log files ([LogFileFormats]).
+// RowLogs stores raft logs as rows in Pebble. Older data directories use it until every member supports log files
+// ([LogFileFormats]).
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.
@@ -172,8 +172,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// If the new entries make the log shorter, delete the old entries beyond its new end. The range deletion also
-	// covers entries that are still in this batch.
+	// Delete any old entries beyond the log's new end, including those in this batch.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err
@@ -194,9 +193,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	return nil
 }
 
-// dropRows deletes the entries of g's raft log up to index upTo, and records that the log begins after p. For a
-// truncation, upTo is p.Index. For a restart of the log, upTo is the largest uint64, so the entries after p are deleted
-// too.
+// dropRows deletes the entries of g's log up to index upTo, and records that the log begins after p.
 func dropRows(batch *engine.Batch, g mvcc.GroupID, upTo uint64, p *raftlog.Position) error {
 	upper := logKey(g, tableEntry+1)
 	if upTo != ^uint64(0) {

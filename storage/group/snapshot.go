@@ -26,8 +26,8 @@ type Incoming struct {
 	Rows    Rows
 }
 
-// snapshotSource returns the index, term and configuration for a snapshot of the applied state. The snapshot
-// that is eventually sent may be newer. snapshotSource runs on the group's loop.
+// snapshotSource returns the metadata for a snapshot of the applied state. The snapshot that is eventually sent may be
+// newer. snapshotSource runs on the loop.
 func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	index = g.applier.index.Load()
 	term, err := g.cfg.Log.Term(index)
@@ -37,16 +37,15 @@ func (g *Group) snapshotSource() (index, term uint64, conf *raftpb.ConfState) {
 	return index, term, g.conf
 }
 
-// handleReadError is called when raft cannot read the log at index. It returns the error that raft should see. It runs
-// on the group's loop.
+// handleReadError returns the error that raft should see when the log is unreadable at index. It runs on the loop.
 func (g *Group) handleReadError(index uint64, err error) error {
 	if index > g.rn.BasicStatus().Applied {
 		// The error is fatal, because this replica has yet to apply the unreadable entry.
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// The unreadable entries are already applied here, so raft wants them only for another member. Return ErrCompacted,
-	// the only error that raft tolerates. Raft then sends that member a snapshot instead.
+	// Only another member needs the entries. ErrCompacted, the only error that raft tolerates, makes raft send a
+	// snapshot instead.
 	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }
@@ -88,11 +87,10 @@ func (g *Group) restore(m *raftpb.Message) {
 	panic(fmt.Sprintf("group: raft asked to restore a snapshot at index %d that was never received", index))
 }
 
-// restore replaces the group's state with a snapshot's rows. It then asks the group's loop to reset the raft log to
-// begin after the snapshot. A crash between the two steps leaves the state ahead of the log (see log_restart.go).
+// restore replaces the group's state with a snapshot's rows, and then asks the loop to reset the raft log. A crash in
+// between leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// Tell the observer to refuse reads below revision Rows.Floor(), because the snapshot may lack the versions that
-	// they need. This must happen before Commit makes the snapshot's rows visible.
+	// Refuse reads below the snapshot's floor before Commit makes its rows visible.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -129,8 +127,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored checks that the restored state has the index, term and configuration given in meta. Raft uses the
-// values in meta now, but will read them from the state after a restart.
+// checkRestored checks that the restored state matches meta. Raft uses meta now, but reads the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -149,8 +146,7 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored is called after the snapshot in m has replaced the group's state. It resets the raft log to begin after the
-// snapshot. It then starts the log writes that were queued in the meantime.
+// restored resets the raft log to begin after the installed snapshot in m, and starts the deferred log writes.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -162,10 +158,9 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.deferredAppends) > 0 {
 		next := g.deferredAppends[0]
 		g.deferredAppends = g.deferredAppends[1:]
-		// Stop at the next message with a snapshot. Later messages must wait until that snapshot is installed, because
-		// raft requires log writes to be done in order.
+		// Raft requires log writes to be done in order, so stop at the next snapshot.
 		if next.Snapshot != nil {
-			// This function runs again after next.Snapshot is installed, and continues with g.deferredAppends.
+			// restored runs again once that snapshot is installed.
 			return
 		}
 		g.log(next)
@@ -187,17 +182,15 @@ func (g *Group) SnapshotSent(to uint64, ok bool) {
 	})
 }
 
-// RequestLeadership tries to make this replica the leader. Normally the replica asks the current leader for a transfer.
-// If leaderGone is set or no leader is known, the replica starts an election at once. A replica that is already
-// campaigning does not start another election.
+// RequestLeadership asks the leader to transfer leadership to this replica. If leaderGone is set or no leader is known,
+// the replica campaigns at once, unless it is already a candidate.
 func (g *Group) RequestLeadership(leaderGone bool) {
 	g.post(func() {
 		s := g.rn.BasicStatus()
 		switch {
 		case s.Lead == g.cfg.Replica:
 		case leaderGone || s.Lead == raft.None:
-			// Campaign as if leadership had been transferred. This skips the pre-vote, and voters do not wait for the
-			// leader lease to expire.
+			// Campaign as if leadership had been transferred, to bypass the pre-vote and the leader lease.
 			g.step(&raftpb.Message{
 				Type: raftpb.MsgTimeoutNow.Enum(), From: &g.cfg.Replica, To: &g.cfg.Replica, Term: s.Term,
 			})
@@ -207,8 +200,7 @@ func (g *Group) RequestLeadership(leaderGone bool) {
 	})
 }
 
-// TransferLeadership asks raft to make the given member the leader. It does nothing unless this replica is the leader
-// and the given member is nearly up to date.
+// TransferLeadership hands leadership to the given member, if this replica leads and the member is nearly up to date.
 func (g *Group) TransferLeadership(to uint64) {
 	g.post(func() {
 		if g.role == raft.StateLeader && g.isNearlyCaughtUp(to) {
@@ -218,9 +210,7 @@ func (g *Group) TransferLeadership(to uint64) {
 }
 
 // ReportMemberDown tells the group that a member is down, so that an election need not wait for the election timeout.
-//
-// If campaign is true, this replica also starts an election at once. It does so only if the failed member is the
-// leader, or if no leader is known.
+// If campaign is set and the group is left without a leader, this replica campaigns at once.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
 		// This makes the raft leader send the member only one message at a time.
@@ -256,8 +246,7 @@ type Progress struct {
 	Active bool
 }
 
-// Progress calls fn on the group's loop with the replication progress of each replica. The map is empty unless this
-// replica is the raft leader.
+// Progress calls fn on the loop with each replica's progress. The map is empty unless this replica is the leader.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

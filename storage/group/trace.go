@@ -9,8 +9,7 @@ func mark(ps []*Proposal, s tracing.Step) {
 	}
 }
 
-// noteTraced records the step tracing.Proposed for each traced request. It saves the traces in g.unlogged, so that
-// [Group.logged] can record tracing.Logged once the requests' entries are durable.
+// noteTraced marks the traced requests as proposed, and saves their traces for [Group.logged].
 func (g *Group) noteTraced(ps []*Proposal) {
 	for _, p := range ps {
 		if p.trace != nil {
@@ -26,8 +25,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader evaluates nothing during a log append, so the finished append covers all requests in g.unlogged. If
-	// another member leads the group, this replica cannot tell whether the requests are logged.
+	// A leader evaluates nothing during an append, so the append covered all of g.unlogged. A follower cannot tell
+	// which requests are logged.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

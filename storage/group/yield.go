@@ -2,12 +2,11 @@ package group
 
 import "go.etcd.io/raft/v3/raftpb"
 
-// yieldToRaft handles ticks and raft messages during a long operation, such as evaluating or splitting a large request.
-// This keeps a busy leader from losing its leadership. yieldToRaft changes nothing that evaluation depends on. It must
-// not be called from within handleReady.
+// yieldToRaft handles ticks and raft messages during a long operation, so that a busy leader keeps its leadership. It
+// changes nothing that evaluation depends on. It must not be called from within handleReady.
 //
-// NB: if a log write fails, yieldToRaft ends the loop's goroutine with runtime.Goexit. So the caller must leave each
-// unanswered request in exactly one of the places that Group.failAll checks, such as g.queue or g.cutting.
+// NB: if a log write fails, yieldToRaft calls runtime.Goexit. So each unanswered request must be in exactly one of the
+// places that Group.failAll checks.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {
@@ -21,8 +20,7 @@ func (g *Group) yieldToRaft() {
 	g.handleReady()
 }
 
-// handleRaft processes the inputs that were taken from the group's inbox. It handles the raft messages, and adds the
-// reads to g.reads.waiting.
+// handleRaft handles the raft messages in box, and queues its reads.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

@@ -26,12 +26,11 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// When a revision overwrites or deletes a key, it replaces the key's old version. The history "covers" the revision
-// once it has received all such old versions. A row of tableCoverage records one [Interval] of covered revisions. The
-// row's key holds From. Its value holds To, and Since (the time of From).
+// The history "covers" a revision once it has received all versions that the revision overwrote or deleted. A row of
+// tableCoverage records one [Interval] of covered revisions: From in the key, To and Since in the value.
 //
-// Adjacent intervals of a group are merged. A gap between two intervals means that versions were lost: the history was
-// off or had failed, or this member received a snapshot.
+// Adjacent intervals are merged. A gap means that versions were lost: the history was off or had failed, or this member
+// received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))
@@ -74,8 +73,7 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover merges newInterval into the sorted intervals of group g, and returns the resulting list. Each interval is
-// stored as a row, so cover also adds the row updates to the given batch.
+// cover merges newInterval into the sorted intervals of group g. It returns the result and writes the changes to batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

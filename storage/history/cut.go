@@ -13,32 +13,27 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The history normally frees space by deleting a whole slot (a ten-minute period), which is cheap. But after a burst of
-// writes, one slot can hold much of the history. Such a slot is "cut" instead: the history picks a cutoff revision, and
-// drops only the versions that were already obsolete at that revision.
+// The history normally frees space by deleting a whole ten-minute slot, which is cheap. But after a burst of writes,
+// one slot can hold much of the history. Such a slot is "cut" instead: it loses only the versions that were obsolete at
+// a cutoff revision.
 
-// isLarge reports whether deleting a whole time [slot] of slotBytes would lose too much of a history that is limited to
-// maxBytes.
+// isLarge reports whether a [slot] holds too much of the history to be deleted whole.
 func isLarge(slotBytes, maxBytes int64) bool { return slotBytes > maxBytes/4 }
 
-// cutTarget returns the size to which a [cut] shrinks a history that has grown beyond maxBytes. A cut is expensive,
-// because it deletes part of a time slot and rewrites the remaining versions. So the target is well below maxBytes, to
-// make cuts rare.
+// cutTarget returns the size to which a [cut] shrinks the history. It is well below maxBytes, because cuts are
+// expensive and should be rare.
 func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 
-// cut describes the deletion of the oldest versions in a [slot], a ten-minute period of the history. It is used for a
-// slot that is too large to delete whole.
+// cut describes the deletion of the oldest versions in a [slot].
 type cut struct {
 	slot slot
-	// class restricts the cut to one [class], a set of keys with the same limits. It is -1 if the cut applies to all
-	// keys.
+	// class restricts the cut to one [class]. It is -1 for all keys.
 	class int
 	// keep is about how many bytes on disk should remain of the versions in this slot and class.
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that c applies to. They cover the versions in c's time [slot]. If c is
-// restricted to one [class], they cover only the versions of that class.
+// bounds returns the ranges of Pebble keys that c applies to.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
@@ -54,8 +49,7 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 	return all
 }
 
-// cut deletes the oldest versions of c.class in the time slot c.slot, until about c.keep bytes of them remain. It
-// returns false and no error if it has to skip the deletion, for example for lack of disk space.
+// cut carries out c. It returns false and no error if it has to skip c, for example for lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
@@ -110,10 +104,9 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history is complete only from revTime on. Call it before the [cut] c deletes any versions.
-// rev is the cut's cutoff revision.
+// noteCut records that the history is complete only from revTime on. Call it before c deletes any versions.
 //
-// REQUIRES: revTime is at or after the time of rev.
+// REQUIRES: revTime is at or after the time of rev, the cutoff revision.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
@@ -142,8 +135,7 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete a key's newest row last, because that row may be a tombstone. If the tombstone were deleted first,
-		// a crash could leave the older versions behind, and the key would seem to exist.
+		// Delete a key's newest row last. If it is a tombstone, a crash could otherwise bring the key back.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -169,9 +161,7 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// replacedBy is the revision at which the version became obsolete. A tombstone is obsolete at its own revision. A
-	// [cut] deletes the version if the cut's cutoff revision is at least replacedBy. This field can be too high (see
-	// findReplacing).
+	// replacedBy is the revision at which the version became obsolete. It can be too high (see findReplacing).
 	replacedBy int64
 }
 
@@ -206,9 +196,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// findReplacing reads the member's state, and no such read may still be running when forEachRow returns. So
-		// call findReplacing outside st.do: if the history's database fails, st.do returns without waiting for its
-		// callback.
+		// Call findReplacing outside st.do, which abandons its callback if the database fails. No read of the member's
+		// state may outlive forEachRow.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -227,8 +216,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows returns up to rowsPerRead versions from the Pebble key range [lower, upper). It also returns the key at which to
-// continue, or nil if no versions remain. The caller must call findReplacing to complete the rows.
+// rows returns up to rowsPerRead versions from [lower, upper), and the key at which to continue, if any. The caller
+// must complete the rows with findReplacing.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -275,8 +264,8 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look up the key's next version in the member's state. If that version has already moved to the history,
-			// the lookup yields too high a revision. That is harmless: it only makes a [cut] keep the row longer.
+			// Look up the key's next version in the member's state. If that version has moved to the history, the
+			// result is too high, which only keeps the row longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -304,8 +293,7 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// If a clock was set back, a revision below rev can have the latest time. So scan the revisions up to rev,
-		// starting at rev's time minus the allowance for clock skew ([slack]).
+		// Scan earlier revisions too. If a clock was set back, one of them can have the latest time.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -329,8 +317,7 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the bytes that become obsolete at each revision. Each bucket is a range of revisions. The
-// bucket width doubles when there are more than maxBuckets buckets.
+// sizes is a histogram of the bytes that become obsolete at each revision.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total is the size of all versions. Unlike the histogram, it includes the versions whose replacing revision is
@@ -360,8 +347,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes. The revision is rounded up
-// to the end of a bucket. The result is 0 if no known revision frees enough, or if no version would remain.
+// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes, rounded up to the end of a
+// bucket. It returns 0 if there is none, or if no version would remain.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

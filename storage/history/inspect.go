@@ -34,13 +34,11 @@ type Verified struct {
 	Versions, Bytes int64
 	// Disk is the size of the versions on disk.
 	Disk uint64
-	// Oldest is the start of the oldest slot (ten-minute period) that holds a version. It is zero if there are no
-	// versions.
+	// Oldest is the start of the oldest slot that holds a version, or zero if there is none.
 	Oldest time.Time
 }
 
-// Verify reads all rows, and calls report for each violation of the layout. It returns an error if it cannot
-// read something.
+// Verify reads all rows, and calls report for each violation of the layout. It returns an error if a read fails.
 func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
 	err = st.do(func() error {
 		if err := engine.CheckLevels(st.db); err != nil {
@@ -85,9 +83,7 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Veri
 	return v, err
 }
 
-// verifyTables reports two kinds of damage:
-//   - The first byte of a row's key names no known table (see doc.go).
-//   - Two revision intervals in tableCoverage overlap or are adjacent.
+// verifyTables reports unknown tables, and intervals in tableCoverage that overlap or touch.
 func (st *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := st.db.NewIter(nil)
 	if err != nil {

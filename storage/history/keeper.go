@@ -9,37 +9,33 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep connects a group's store to the history. From then on, [mvcc.Store.Scrub] copies each compacted version to the
-// history before deleting it.
+// Keep makes a group's store copy each compacted version to the history before deleting it.
+//
 // REQUIRES: store.Scrub has not run yet.
 func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
 	st.stores = append(st.stores, store)
 	store.SetKeeper(&keeper{history: st, group: g, store: store})
 }
 
-// keeper is the [mvcc.Keeper] that copies compacted versions to the history before they are deleted. It writes them
-// straight to table files, without buffering them in memory.
+// keeper implements [mvcc.Keeper]. It writes compacted versions straight to the history's sstables.
 type keeper struct {
 	history *Store
 	group   mvcc.GroupID
 	store   *mvcc.Store
 
-	// from and to bound the current round of [mvcc.Store.Scrub]. The round deletes the compacted versions that were
-	// replaced at a revision in (from, to].
+	// from and to bound the current round of the scrub, which deletes the versions replaced in (from, to].
 	from, to int64
-	// covered is the result of [Store.Covered] at the start of the round. The keeper uses it to avoid copying a version
-	// twice.
+	// covered is the result of [Store.Covered] at the start of the round.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the revision up to which the history may be incomplete. The history may lack versions that were
-	// overwritten or deleted at or before this revision.
+	// lastMissing is the revision up to which the history may be incomplete.
 	lastMissing int64
-	// slot is the ten-minute period of the history in which the current batch of versions is stored (see [slotSpan]).
+	// slot is the [slot] of the current batch of versions.
 	slot slot
-	// minNextSlot is the earliest ten-minute [slot] in which the next batch of versions may be stored.
+	// minNextSlot is the earliest slot that the next batch may use.
 	minNextSlot slot
-	// nowSlot is the ten-minute [slot] during which BeginRound was called.
+	// nowSlot is the slot during which BeginRound was called.
 	nowSlot slot
 	run     runWriter
 	// rangeHint speeds up classes.classOf, by remembering the key range of the previous key.
@@ -55,28 +51,24 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// Earlier scrubs may have deleted compacted versions without copying them to the history, for example while the
-		// history was turned off. So assume that the history is incomplete up to the last scrubbed revision.
+		// Earlier scrubs may have deleted versions without copying them, for example while the history was off.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)
 }
 
-// maxScrubBytes limits the bytes that are copied to the history in one round of a scrub (the deletion of compacted
-// versions).
+// maxScrubBytes limits the bytes that one round of a scrub copies to the history.
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. It keeps each round of [mvcc.Store.Scrub] small. The history cannot trim a
-// round's versions until the round has ended, so a large round would take it far beyond its size limit.
+// MaxRoundBytes implements mvcc.Keeper. Rounds must be small, because the history cannot trim a round's versions until
+// the round ends.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. The batch that starts at rev ends with the last revision of the same ten-minute
-// [slot].
-//
-// Each slot is written to its own sstables, in key order. A batch arrives in key order too, so it must not mix slots.
+// BatchEnd implements mvcc.Keeper. It returns the last revision in rev's [slot]. A batch must not mix slots, because
+// each slot is written to its own sstables, in key order.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -85,11 +77,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no revision timestamps, because it has had no write since the cluster began to record
-			// timestamps. This can happen after a restore.
-			//
-			// The versions' times are unknown, so file the versions under the current time. A time later than the true
-			// one is safe, because ReadSince reads everything from the requested time onward.
+			// The group has no timestamps yet, for example after a restore. File the versions under the current time.
+			// Too late a time is safe, because ReadSince has no upper bound.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -150,8 +139,7 @@ func (k *keeper) EndRound(to int64) {
 	}
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// Revisions get timestamps only once all members support timestamps. So this error means that a member runs an
-		// older release, or did until recently.
+		// Timestamps are recorded only once all members support them, so this is expected during an upgrade.
 		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
@@ -184,8 +172,8 @@ func (st *Store) checkSpace() error {
 	return st.Err()
 }
 
-// hasSpace reports whether the disk has room for the given number of bytes, plus a reserve of leastSpace. If the free
-// space cannot be measured, hasSpace returns true, so that its callers do not drop versions.
+// hasSpace reports whether the disk has room for bytes plus leastSpace. It returns true if the free space is unknown,
+// so that callers do not drop versions.
 func (st *Store) hasSpace(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
 	return err != nil || !known || left >= leastSpace+bytes

@@ -31,8 +31,7 @@ type class struct {
 	Limits
 }
 
-// keyRange is a range of keys with the same limits, such as all keys under /registry/pods/. It ends where the next
-// keyRange starts.
+// keyRange is a range of keys with the same limits. It ends where the next keyRange starts.
 type keyRange struct {
 	start string
 	class int
@@ -47,8 +46,7 @@ type classes struct {
 	ranges []keyRange
 }
 
-// maxBytes returns the limit on the history's total size on disk. This is Config.Limits.MaxBytes or, if that is 0, the
-// sum of the per-resource limits.
+// maxBytes returns the limit on the history's total size on disk. It defaults to the sum of the per-resource limits.
 func (c *classes) maxBytes() (n int64) {
 	if n = c.all[0].MaxBytes; n > 0 {
 		return n
@@ -81,7 +79,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		}
 	}
 	slices.SortStableFunc(c.ranges, func(a, b keyRange) int { return cmp.Compare(a.start, b.start) })
-	// Make sure that no range is empty. If two ranges start at the same key, drop the one with the default limits.
+	// If two ranges start at the same key, drop the one with the default limits.
 	for i := 0; i+1 < len(c.ranges); {
 		if c.ranges[i].start != c.ranges[i+1].start {
 			i++
@@ -106,10 +104,7 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the index of the [class] whose limits apply to key.
-//
-// *hint remembers the previous key's range, as an index into c.ranges. The hint avoids a search if consecutive keys lie
-// in the same range.
+// classOf returns the index of key's [class]. *hint remembers the previous key's range, to save a search.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
 		*hint = c.rangeOf(key)
@@ -142,8 +137,7 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 	return string(span.Key) < prefixEnd(start) && (span.End == nil || string(span.End) > start)
 }
 
-// inSpan returns the index in c.all of each [class] that overlaps span. A class is a set of keys with the same history
-// limits.
+// inSpan returns the index in c.all of each [class] that overlaps span.
 func (c *classes) inSpan(span mvcc.Span) []int {
 	var in []int
 	for i := c.rangeOf(span.Key); i < len(c.ranges); i++ {

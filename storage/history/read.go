@@ -16,9 +16,8 @@ import (
 // Latest is a time in the far future. As an upper bound, it means no limit.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// NotKept returns the names of the resources in span for which the history is turned off. It omits
-// [route.EphemeralResources]. If the history is off by default, the name "*" stands for all resources without a setting
-// of their own.
+// NotKept returns the resources in span for which the history is off, except [route.EphemeralResources]. The name "*"
+// stands for all resources without a setting of their own.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
@@ -28,17 +27,15 @@ func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	return names
 }
 
-// Since returns the earliest time that the history of span still covers, given the age and size limits. If these limits
-// have never caused a deletion, the result is the zero time. ok is false if the history is turned off for a part of
-// span.
+// Since returns the earliest time that the history of span still covers, or zero if it was never trimmed. ok is false
+// if the history is off for a part of span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := st.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
 		if forgotten.IsZero() {
 			return
 		}
-		// Versions can be missing because they were trimmed, or because they are older than l.Retention. Use the later
-		// of the two cutoffs.
+		// Versions can be missing because they were trimmed, or because they are older than l.Retention.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
@@ -56,8 +53,7 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(st.forgotten[c.name], c.Limits)
 	}
-	// Also consider the resources that once had limits of their own. The versions that were deleted under those limits
-	// are still missing.
+	// Resources that once had their own limits still lack the versions deleted under those limits.
 	for name, t := range st.forgotten {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)
@@ -71,8 +67,7 @@ func (st *Store) KeepsAny(span mvcc.Span) bool {
 	return slices.ContainsFunc(st.classes.inSpan(span), func(i int) bool { return st.classes.all[i].keeps() })
 }
 
-// Horizon returns the time from which the history keeps the changes of a key. If the history is turned off for that
-// key, Horizon returns [Latest], a time in the far future.
+// Horizon returns the time from which the history keeps the changes of key, or [Latest] if it keeps none.
 func (st *Store) Horizon(key []byte) time.Time {
 	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
 	if !c.keeps() {
@@ -102,21 +97,18 @@ func (st *Store) ShortestRetention() time.Duration {
 // slotSpan).
 var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-minute period")
 
-// Read calls fn for each version in span that was replaced in the period [from, to]. fn must not retain its argument.
-//
-// The history groups versions into ten-minute slots, by the time at which they were replaced. Read visits whole slots,
-// so it may also pass versions from just outside the period. Versions arrive ordered by slot, then by key, then newest
-// first. A version may arrive twice.
+// Read calls fn for each version in span that was replaced in the period [from, to], widened to whole ten-minute slots.
+// Versions arrive ordered by slot, then by key, then newest first. A version may arrive twice. fn must not retain its
+// argument.
 func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack allows for clock skew. If a sequencer's clock is behind, versions are filed under too early a time. ReadSince
-// starts this much earlier, so that it does not miss them.
+// slack allows for clock skew. If a sequencer's clock is behind, versions are filed under too early a time.
 const slack = time.Hour + slotSpan
 
-// ReadSince is like Read, but calls fn for each version that was replaced at or after the given time. It may
-// also call fn for older versions. The zero time selects the whole history.
+// ReadSince is like Read without an upper bound. It may also pass older versions to fn. The zero time selects the whole
+// history.
 func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)
