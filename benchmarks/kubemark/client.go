@@ -30,8 +30,7 @@ func newClient(c *cluster, l *ledger) *client {
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request, and records its duration in the call statistics ([ledger]). If answer is not nil, the response
-// is decoded into it.
+// do sends one request and records it in c.ledger. If answer is not nil, the response is decoded into it.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -87,8 +86,7 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 const (
 	// requestHistogram measures requests to kube-apiserver.
 	requestHistogram = "apiserver_request_duration_seconds"
-	// sliHistogram holds the request durations that the SLOs apply to. These durations exclude the time spent in
-	// webhooks and queues. The lowest bucket is 50 ms.
+	// sliHistogram measures requests as the SLOs do, without webhooks and queues. Its lowest bucket is 50 ms.
 	sliHistogram = "apiserver_request_sli_duration_seconds"
 	// storeHistogram measures kube-apiserver's requests to the store.
 	storeHistogram = "etcd_request_duration_seconds"

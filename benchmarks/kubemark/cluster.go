@@ -37,8 +37,8 @@ type cluster struct {
 	token     string // the administrator's bearer token
 }
 
-// startCluster starts a cluster, and waits until all nodes are ready. The caller must stop any non-nil cluster, even if
-// startCluster also returns an error.
+// startCluster starts a cluster, and waits until all nodes are ready. The caller must stop a non-nil cluster even after
+// an error.
 func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
@@ -130,8 +130,7 @@ func (c *cluster) alive() error {
 func (c *cluster) stop() error {
 	var errs []error
 	for i := len(c.others) - 1; i >= 0; i-- {
-		// Kill the process instead of stopping it. Hollow nodes cannot stop gracefully, and the controllers and the
-		// scheduler are slow to stop.
+		// Kill them, because hollow nodes cannot stop gracefully and the others are slow to stop.
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {

@@ -78,8 +78,7 @@ func parse(args []string) (*plan, error) {
 	return p, p.check(f)
 }
 
-// podsPerNode is the maximum number of pods per node. It is below a hollow kubelet's limit of 110, to leave
-// room for rollouts.
+// podsPerNode limits the pods on a node. It is below the kubelet's limit of 110, to leave room for rollouts.
 const podsPerNode = 100
 
 func (p *plan) check(f *flag.FlagSet) error {

@@ -43,8 +43,7 @@ func (s *store) patiently(ctx context.Context, endpoints []string, args ...strin
 	}
 }
 
-// memberID returns the ID of the first member that satisfies the predicate. A learner that has not started has an empty
-// name.
+// memberID returns the ID of the first member that satisfies predicate. An unstarted learner has no name.
 func (s *store) memberID(ctx context.Context, endpoints []string, predicate func(name string, learner bool) bool) (string, error) {
 	out, err := s.etcdctl(ctx, endpoints, "member", "list", "--write-out=json")
 	if err != nil {

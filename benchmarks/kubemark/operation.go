@@ -34,14 +34,13 @@ type step struct {
 	failed int // the number of calls that failed from this step's start until the next step or the load's end
 }
 
-// step runs and times one step of an operation. Failed API calls are attributed to this step until the next one starts.
+// step runs and times one step of an operation.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// The step's failures are the difference between two running totals. Store the first total negated. settleFailures
-	// adds the second total later.
+	// Negate the failures so far. settleFailures adds the later total, which leaves the step's own.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -49,7 +48,7 @@ func (t *turn) step(name string, do func() error) error {
 	return nil
 }
 
-// plannedStep is a step that has not run yet. It is part of a maintenance [operation].
+// plannedStep is a step that has not run yet.
 type plannedStep struct {
 	name string
 	do   func() error
@@ -65,10 +64,9 @@ func (t *turn) inOrder(all ...plannedStep) error {
 	return nil
 }
 
-// settleFailures finishes counting the latest step's failures. The step's count starts as minus the total of failed
-// calls at the step's start, so adding the current total gives the failures since then.
+// settleFailures finishes counting the latest step's failures.
 //
-// REQUIRES: it is called only once for each step, when the next step begins or the load ends.
+// REQUIRES: it is called once per step, when the next step begins or the load ends.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
 		_, failed := t.ledger.counts()
@@ -76,8 +74,7 @@ func (t *turn) settleFailures() {
 	}
 }
 
-// operate runs the operation that the -during flag names, such as a rolling restart. It first waits for a quarter of
-// the steady load's duration.
+// operate runs the operation that -during names, a quarter of the way into the steady load.
 func (t *turn) operate(ctx context.Context) error {
 	if t.plan.during == "" {
 		return nil
@@ -138,8 +135,7 @@ func grow(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// join adds member i to the cluster as a learner, starts it, promotes it, and waits until it serves clients. It sends
-// the membership changes to the given endpoints of the existing members.
+// join adds member i to the cluster through the endpoints in others, and waits until it serves as a voter.
 func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)

@@ -12,8 +12,7 @@ import (
 // not overwhelmed.
 const maxInflight = 64
 
-// runEvery calls f in a new goroutine at each interval, until scheduleCtx is done. Each call receives ctx and its own
-// number, counted from 0.
+// runEvery calls f in a new goroutine at each interval, until scheduleCtx is done. n counts the calls from 0.
 func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(ctx context.Context, n int)) {
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()

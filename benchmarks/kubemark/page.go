@@ -97,8 +97,7 @@ func (r *report) distribution(title string, bound float64, of func(*result) []ti
 	return lines(title+" (share of all that took no longer)", curves, svg.Log, bound)
 }
 
-// promisePlot plots the p99 latencies for the named SLO. The plot has a row for each frequent kind of request, and a
-// dot for each store.
+// promisePlot plots each store's p99 latency for the frequent kinds of request that the named SLO covers.
 func (r *report) promisePlot(promise string, bound float64) string {
 	const most = 10
 	rows := map[string]map[string]float64{}

@@ -51,8 +51,7 @@ func table(w io.Writer, title string, head []string, rows [][]string) error {
 	return t.Flush()
 }
 
-// perStore returns a table's header row. The row starts with the leading titles, and then repeats the given columns for
-// each store.
+// perStore returns a header row: the leading titles, and then the given columns for each store.
 func (r *report) perStore(leading []string, columns ...string) []string {
 	head := leading
 	for _, store := range r.plan.stores {
@@ -134,9 +133,7 @@ func (r *report) writePromises(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
 }
 
-// decidingP99 returns the p99 latency that decides whether an SLO is met. For an SLO on requests, this is the highest
-// p99 of any kind of request. For pod startup, it is the p99 over all pods. The second result labels the latency in the
-// report.
+// decidingP99 returns the p99 latency that decides whether an SLO is met, and its label in the report.
 func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
 	if promise == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

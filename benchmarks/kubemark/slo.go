@@ -85,8 +85,7 @@ type latency struct {
 // minCount is the minimum number of requests for a meaningful 99th percentile.
 const minCount = 20
 
-// worst returns the kind of request with the highest p99, among the kinds that the given SLO covers. That kind decides
-// whether the SLO is met. Kinds with fewer than minCount requests are ignored.
+// worst returns the kind of request with the highest p99 under the given SLO. It ignores rare kinds.
 func worst(all []latency, promise string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
 		return l.Request.promise() != promise || l.Count < minCount

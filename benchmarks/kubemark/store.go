@@ -17,8 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The first member's ports. Each member's ports are portStep higher than the previous member's. The ports are always
-// free, because the network namespace is private.
+// The first member's ports. Each further member adds portStep. All ports are free in the private network namespace.
 const (
 	clientPort = 2379
 	peerPort   = 2380
@@ -224,8 +223,7 @@ func (s *store) sum(of func(i int) (int64, error)) (int64, error) {
 	return sum, nil
 }
 
-// requests returns how many requests each raft group has evaluated. For etcd the map is empty. A restart resets a
-// member's counts.
+// requests returns how many requests each raft group has evaluated since the members started. It is empty for etcd.
 func (s *store) requests(ctx context.Context) (map[string]float64, error) {
 	const evaluated = "pebbledash_group_evaluated_requests_total"
 	sum := map[string]float64{}

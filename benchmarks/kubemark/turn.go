@@ -35,8 +35,7 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds kube-apiserver's request durations as Kubernetes' latency SLOs define them: without the time spent
-	// in webhooks and queues. The map key is the kind of request.
+	// promised is like requests, but comes from sliHistogram.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
@@ -135,8 +134,7 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The operation has ended. Keep the load running for the rest of the steady phase, or for a quarter of the
-		// phase's length, whichever is longer.
+		// Finish the steady phase, but run for at least a quarter of its length after the operation.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}
@@ -165,8 +163,7 @@ func (t *turn) phases(ctx context.Context) error {
 	return nil
 }
 
-// idleMeter starts a measurement. The returned function reports the average number of idle processors since then,
-// or NaN if that is unknown.
+// idleMeter returns a function that reports the average number of idle CPUs since this call, or NaN if unknown.
 func idleMeter() func() float64 {
 	began := time.Now()
 	before, beforeErr := process.IdleCPU()
@@ -234,8 +231,7 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta returns the growth of the named histogram between two readings. groupBy maps the labels of each series
-// to a key, and series with the same key are summed.
+// delta returns the growth of the named histogram between two readings, summed by the key that groupBy returns.
 func delta(
 	before, after []exposition.Sample, name string, groupBy func(map[string]string) string,
 ) map[string]exposition.Histogram {

@@ -65,8 +65,7 @@ func (h Histogram) Plus(other Histogram) Histogram {
 // Count returns the number of values.
 func (h Histogram) Count() float64 { return h.Buckets[math.Inf(1)] }
 
-// Quantile estimates the quantile q, or returns NaN if h is empty. It interpolates within a bucket, like Prometheus'
-// histogram_quantile. The result never exceeds the greatest finite bound.
+// Quantile estimates the quantile q like Prometheus' histogram_quantile. It returns NaN if h is empty.
 func (h Histogram) Quantile(q float64) float64 {
 	rank := q * h.Count()
 	if h.Count() <= 0 {
