@@ -138,8 +138,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// Each keep-alive in flight takes one slot in the channel. Two slots per lease are enough, because a lease
-		// rarely has more than one keep-alive in flight.
+		// Two slots per lease are enough, because a lease rarely has more than one keep-alive in flight.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

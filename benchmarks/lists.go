@@ -117,8 +117,7 @@ func (l *lister) key(i int) []byte {
 	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
 }
 
-// run measures several rounds of lists, with atOnce concurrent lists in each round. Meanwhile, another client writes
-// keys at the given rate.
+// run measures rounds of atOnce concurrent lists, while another client writes at the given rate.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
 	conn, err := process.Dial(l.server[0].Address)
 	if err != nil {

@@ -104,8 +104,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepareLeader returns the leader of the cluster under test. If any load reads keys, prepareLeader also fills the
-// store with the keys to be read.
+// prepareLeader puts the keys that the loads read, if any, and returns the leader.
 func prepareLeader(ctx context.Context, server process.Cluster, loads []workload.Load) (*process.Server, error) {
 	leader, err := server.Leader(ctx)
 	if err != nil || !workload.Reads(loads) {

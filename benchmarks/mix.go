@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. It is checked twice: for all requests except lists, and for the
-	// renewals of node leases alone.
+	// mixLimit is the highest acceptable p99 latency. It does not apply to lists.
 	mixLimit = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000
@@ -43,8 +42,8 @@ var (
 	}
 )
 
-// runMix runs the mixed workload once for each Kubernetes node count in t.nodes. If t.find is set, it instead searches
-// for the largest node count that the server can handle within the latency limit, mixLimit.
+// runMix runs the mixed workload for each node count in t.nodes. With -find, it instead searches for the largest count
+// that stays within mixLimit.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
@@ -81,8 +80,8 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest estimates the largest n in [first, most] for which ok(n) is true. It doubles n until ok(n) is false, and then
-// bisects for the given number of steps. It returns the largest n that passed, or 0 if none did.
+// largest estimates the largest n in [first, most] for which ok(n) is true, with at most steps bisections. It returns 0
+// if no n passes.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {
@@ -113,11 +112,9 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the store under test. It returns the servers, a function that maps a resource to its address, and a
-// function that stops the servers.
+// startMix starts the store under test. It also returns functions to find a resource's address and to stop the servers.
 //
-// If [peer.overrides] is set, events, leases and pods each get their own address, as with kube-apiserver's
-// --etcd-servers-overrides. Pebbledash serves them on extra listeners, and etcd needs an extra server for each.
+// If [peer.overrides] is set, each of ownGroups gets its own address, as with --etcd-servers-overrides.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

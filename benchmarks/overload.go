@@ -17,8 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/overload"
 )
 
-// overloadClient is the first command-line argument of a child process. It tells the child to run the clients
-// of the overload benchmark.
+// overloadClient is the first argument of a child process that runs the overload benchmark's clients.
 const overloadClient = "overload-client"
 
 // The columns of the overload tables.
@@ -67,8 +66,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 
-	// The store must be overloaded for as long as the simulated nodes renew their leases. So the overloading clients
-	// start before the nodes, and stop after them.
+	// The overload must begin before the nodes start renewing, and end after they stop.
 	const slack = 2 * time.Second
 	around := make([]overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))

@@ -245,16 +245,14 @@ func (r *run) outstanding() (missing, open int) {
 	return missing, open
 }
 
-// note records the outcome of a request. It skips a successful progress request: the watcher records that request
-// when the progress notification arrives.
+// note records the outcome of a request. Successful progress requests are recorded by the watcher instead.
 func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
 	case err == nil && kind == Progress:
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,
-		// etcd 3.7 does not hold a read view while it streams a list. So a slow list can fail if its revision is
-		// compacted.
+		// In etcd 3.7, a streamed list can fail if its revision is compacted meanwhile.
 		status.Code(err) == codes.OutOfRange && kind == List:
 		r.refused.Add(1)
 	case status.Code(err) == codes.DeadlineExceeded && ctx.Err() == nil:
@@ -265,8 +263,7 @@ func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	}
 }
 
-// kinds maps each kind of request to the function that sends it. The argument i is the request's sequence number within
-// its kind.
+// kinds maps each kind of request to a function that sends the i-th request of that kind.
 func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) error {
 	return map[Kind]func(context.Context, int, time.Time) error{
 		Renew:  r.renew,
@@ -318,8 +315,7 @@ func (r *run) renew(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// update writes the status of a pod, or sometimes of a node. Some updates conflict on purpose, at the rate observed in
-// a real cluster.
+// update writes the status of a pod, or sometimes of a node. It causes conflicts at the observed rate.
 func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	stale := i*observedConflicts%observedUpdates < observedConflicts
 	one, value := r.resources[pods], documents.Pod
@@ -344,8 +340,7 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// The write may have taken effect anyway, leaving o.mod stale. That needs no repair: the next write
-			// conflicts, and retries with the current revision.
+			// If the write took effect anyway, the next one conflicts and corrects o.mod.
 			return 0, err
 		}
 		if t.Succeeded {
@@ -439,8 +434,7 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server, which must be compacted only once. The compactor transaction
-		// succeeds only once on each server, because it requires its key to be absent.
+		// The server was already compacted through another address.
 		if !t.Succeeded {
 			continue
 		}

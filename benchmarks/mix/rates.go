@@ -17,13 +17,11 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched is the Kind for watch events, which are not requests. An event's latency runs from the scheduled
-	// start of the write that caused it until the event arrives.
+	// Watched is the Kind for watch events. An event's latency is measured from when its write was due.
 	Watched Kind = "event delivered"
 )
 
-// The request counts below were observed at a real kube-apiserver. The cluster had 100 nodes with three pods each. Most
-// pods started during the observation.
+// Request counts from a real cluster of 100 nodes with three pods each. Most pods started during the observation.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
@@ -40,8 +38,7 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// minPerSecond is the lowest rate for two kinds of request: reads of the current revision, and progress
-	// requests. Even an idle cluster sends both kinds.
+	// minPerSecond is the lowest rate of Bare and Progress requests, which even an idle cluster sends.
 	minPerSecond = 1
 )
 

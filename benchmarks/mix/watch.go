@@ -20,8 +20,7 @@ type watcher struct {
 	mu     sync.Mutex // guards the fields below, and serializes calls of stream.SendMsg
 	// writeDue maps a revision to the time at which its write was due.
 	writeDue map[int64]time.Time
-	// eventArrival maps a revision to the time at which its event arrived. An event may arrive before the write's
-	// response, so eventArrival is matched with writeDue only at the end of the run.
+	// eventArrival maps a revision to the time at which its event arrived, which may be before the write's response.
 	eventArrival map[int64]time.Time
 	// progressDue holds the due times of the unanswered progress requests.
 	progressDue []time.Time
@@ -79,8 +78,7 @@ func (w *watcher) follow() error {
 			w.eventArrival[mod] = now
 		}
 		if len(mods) == 0 {
-			// A response without events is a progress notification. Count it as the answer to all pending progress
-			// requests. kube-apiserver needs only the notification's revision, not one answer per request.
+			// One progress notification answers all pending requests, because kube-apiserver needs only its revision.
 			for _, due := range w.progressDue {
 				w.progress.Took(due, now.Sub(due))
 			}
@@ -104,8 +102,7 @@ func (w *watcher) wroteAt(revision int64, due time.Time) {
 	w.writeDue[revision] = due
 }
 
-// match pairs each write with its event, and adds the delivery latency to r. It skips writes whose events have not
-// arrived.
+// match adds the delivery latency of each received event to r.
 func (w *watcher) match(r *openloop.Recorder) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

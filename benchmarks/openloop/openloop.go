@@ -31,8 +31,8 @@ func (a *Arrivals) Next() time.Duration {
 // measured from when they were due.
 const maxOutstanding = 4096
 
-// Run calls fn in a new goroutine for each request that is due between begin and end. The requests are numbered from 0.
-// Run stops early if ctx is done. It always waits for the started calls to return.
+// Run calls fn in a new goroutine for each request that is due between begin and end. It stops early if ctx is done,
+// but always waits for the calls to return.
 func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, fn func(i int, due time.Time)) {
 	if rate <= 0 {
 		return

@@ -31,8 +31,7 @@ import (
 
 const (
 	nodes = 100
-	// period is how often a node renews its lease. Real nodes renew every ten seconds, which would give too few samples
-	// for a percentile.
+	// period is how often a node renews its lease. The real ten seconds would give too few samples.
 	period     = 2 * time.Second
 	leaseBytes = 512
 	// nodesNice is the nice value of the process that simulates the nodes.
@@ -90,9 +89,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// In a real cluster, the clients would run on separate machines. Here they share the CPUs with the server, and
-	// waiting for a CPU would distort the latency that the simulated nodes measure. So the nodes get a high priority,
-	// if the system permits it. The overloading clients get only idle CPU time.
+	// The clients share the CPUs with the server. Raise the nodes' priority and lower the other clients', or waiting
+	// for a CPU would distort the nodes' latency.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
@@ -147,8 +145,7 @@ type client struct {
 	report Report
 }
 
-// countResponse adds a response to the counters. It returns nil if the server refused the request because of overload,
-// and err otherwise.
+// countResponse counts a response. It returns err, unless err is a refusal because of overload.
 func (c *client) countResponse(err error, began time.Time) error {
 	counts := !began.Before(c.from) && began.Before(c.to)
 	switch {
@@ -233,8 +230,7 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm runs the clients that create events. Connecting to an overloaded server can be slow, so each request waits
-// until its connection is ready.
+// storm runs the clients that create events. They use WaitForReady, because an overloaded server accepts slowly.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {

@@ -1,16 +1,14 @@
 //go:build ignore
 
-// Command hollow-nodes runs many of kubemark's hollow kubelets in one process instead of one process each. This cuts
-// the memory of 100 kubelets from 8 GiB to 0.5 GiB.
+// Command hollow-nodes runs many of kubemark's hollow kubelets, unchanged, in one process. This cuts the memory of 100
+// kubelets from 8 GiB to 0.5 GiB.
 //
 //	hollow-nodes -nodes FILE [-first-port N] [-stagger 50ms] [kubemark's flags...]
 //
-// Each line of FILE has a node's name and the path of its kubeconfig. Each node runs upstream's `kubemark
-// --morph=kubelet` unchanged. Nodes listen on all addresses, on consecutive ports from -first-port, so run this in a
+// Each line of FILE has a node's name and the path of its kubeconfig. Nodes listen on all addresses, so run this in a
 // network namespace.
 //
-// NB: the build tag excludes this file from the enclosing module, which does not depend on Kubernetes. ../../build.sh
-// builds the file in a generated module that has this dependency (see ../wrapper.sh).
+// NB: ../../build.sh builds this file in a generated module, because the enclosing one does not depend on Kubernetes.
 package main
 
 import (
@@ -31,15 +29,13 @@ import (
 	"k8s.io/kubernetes/cmd/kubemark/app"
 )
 
-// defaultRegistry is Kubernetes' global metrics registry. All kubelets register collectors under the same
-// names, so a second kubelet would panic unless the registry is replaced. The original variable is
-// unexported, so this file reaches it through go:linkname.
+// defaultRegistry is Kubernetes' global metrics registry. It must be replaced, or the second kubelet would panic when
+// it registers the same metrics.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
 
-// firstOnly is a registry that ignores a collector whose name is already registered. Dropping the collector
-// does no harm, because nothing reads the metrics of hollow kubelets.
+// firstOnly is a registry that ignores duplicate collectors. Nothing reads the metrics of hollow kubelets.
 type firstOnly struct{ metrics.KubeRegistry }
 
 func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {
