@@ -43,7 +43,7 @@ type migrationServer struct {
 	*serviceBase
 	migrationpb.UnsafeMigrationServer
 	quota *quota
-	// mirrors is a semaphore. Each Mirror stream takes a token from it, and returns the token when the stream ends.
+	// mirrors is a semaphore that limits the Mirror streams.
 	mirrors chan struct{}
 }
 
@@ -59,23 +59,19 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot. It must not change during the migration.
-	//
-	// Older versions of "pebbledash migrate" cannot continue across a gap (see GapEnd). To notice a gap, they compare
-	// Base with the compacted revision of their own snapshot. Updating Base would hide the gap from them.
+	// Base is the compacted revision of the migration's first snapshot. It must not change: older versions of
+	// "pebbledash migrate" cannot cross a gap, and rely on Base to detect one.
 	Base int64 `json:"base"`
-	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
-	// cluster compacted before they were copied. Versions below GapEnd may be missing.
+	// GapEnd is the end of the latest range of revisions that the source compacted before they were copied, or 0.
+	// Versions below it may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
-	// Empty is set once migrationServer.Begin has verified that this cluster holds no data. Only then may copying from
-	// the source cluster start.
+	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// migrations holds the state of migrations into this cluster. The state is decoded from one version of the records in
-// [member.MirrorTable].
+// migrations is one decoded version of [member.MirrorTable].
 type migrations struct {
 	version int64
 	// running is the migration in progress, or nil.
@@ -143,8 +139,8 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// retry checks that the caller is an administrator, and calls fn with the current rows of member.MirrorTable. If fn
-// fails because the table has changed meanwhile, retry reloads the rows and calls fn again.
+// retry calls fn with the current migrations, and repeats the call if they have changed meanwhile. It fails unless the
+// caller is an administrator.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
@@ -199,8 +195,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		if m.running.Empty {
 			return nil
 		}
-		// The cluster now refuses other writes, but earlier writes may still be in flight. Wait for them, using an
-		// empty [evaluate.Mirror] as a barrier. Then check again that the cluster is empty.
+		// Earlier writes may still be in flight. Use an empty Mirror as a barrier, then check again that the cluster is
+		// empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -409,8 +405,8 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
-			// The users copied from the source take effect at once. So if Finish is interrupted after this step, the
-			// client must retry with the credentials of the source's administrator.
+			// The users take effect at once, so from here on a retry needs the credentials of the source's
+			// administrator.
 			err = s.importUsers(ctx, r.Users)
 		}
 		if err != nil {
@@ -444,8 +440,7 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// isSurplus reports whether an auth row exists only in this cluster, and not in the source. The secret that signs
-	// tokens is never surplus: the source does not send it, and any login to this cluster can create it.
+	// The secret that signs tokens is never surplus: the source does not send it, and any login here can create it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

@@ -62,11 +62,9 @@ type Progress struct {
 	Bytes int64
 	// Of is the snapshot's total size in bytes.
 	Of int64
-	// Lag is the delay of the latest batch: the time from the arrival of its first change until the batch was
-	// acknowledged.
+	// Lag is how long the first change of the latest batch waited to be acknowledged.
 	Lag time.Duration
-	// NoRoom is a warning that the destination cluster is low on space, and would soon refuse writes. If NoRoom is not
-	// empty, Finish fails.
+	// NoRoom is a warning that the destination is low on space. Finish fails unless it is empty.
 	NoRoom string
 }
 
@@ -81,7 +79,7 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// noRoom explains why the destination would soon refuse writes, or is empty. It is reported as Progress.NoRoom.
+	// noRoom is reported as Progress.NoRoom.
 	noRoom string
 	// The source's current revision and its compacted revision, as last seen.
 	head, compacted int64
@@ -90,8 +88,7 @@ type mirror struct {
 	lag           time.Duration
 	// The revision and sub-revision of the last change received from the watch.
 	revision, sub int64
-	// needsSnapshot is set if the previous attempt's watch skipped revisions. This attempt then copies them from a
-	// snapshot, because a new watch might skip them again.
+	// needsSnapshot is set if the previous attempt's watch skipped revisions. A new watch might skip them again.
 	needsSnapshot bool
 }
 
@@ -106,8 +103,7 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Also retry if the destination demands a login. A connection has no token if it was opened while
-		// authentication was off, and finishing a migration can turn authentication on. The next attempt will log in.
+		// Finishing a migration can turn authentication on. Retry in that case too, so that the next attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -149,10 +145,8 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf chooses the destination URL for attempt n, so that the attempts try every source URL with every
-// destination URL. The attempts cycle through the source URLs, and each cycle starts one destination further on.
-//
-// The result is an index, which the caller must reduce modulo the number of destination URLs.
+// destinationOf returns the destination's URL index for attempt n, such that every source URL is tried with every
+// destination URL. The caller must reduce the index modulo the number of URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -243,8 +237,8 @@ func (m *mirror) close() {
 	}
 }
 
-// begin starts or resumes a migration. On success, a watch on the source is open, and the destination has every
-// revision before the watch's start revision.
+// begin starts or resumes a migration. On success, a watch on the source delivers every revision that the destination
+// lacks.
 func (m *mirror) begin(ctx context.Context) error {
 	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
 	if err != nil {
@@ -263,15 +257,13 @@ func (m *mirror) begin(ctx context.Context) error {
 		err = m.copyNewSnapshot(ctx)
 	}
 	if errors.Is(err, errTooLarge) {
-		// The error advises the user to compact the oversized revision away at the source. The saved snapshot would
-		// still contain that revision and make the next run fail too, so remove the snapshot.
+		// Remove the snapshot, or the next run would find the oversized revision in it and fail too.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {
 		return err
 	}
-	// The snapshot file is no longer needed. Remove it even if this run did not create it, because an earlier
-	// run may have been killed before removing it.
+	// Even if this run fetched no snapshot, a killed run may have left one behind.
 	return removeSnapshot(m.snapshotPath())
 }
 
@@ -290,10 +282,7 @@ func (m *mirror) resume(ctx context.Context, dstRevision, base int64) error {
 	if m.head = head.Revision; m.head < dstRevision {
 		return fmt.Errorf("the source is at revision %d, behind the destination at %d: %w", m.head, dstRevision, errRestored)
 	}
-	// Catch up in the first way that is possible:
-	//  1. Copy the snapshot that an earlier attempt saved.
-	//  2. Watch the source's changes, if they are not compacted.
-	//  3. Copy a new snapshot.
+	// Avoid a download if a saved snapshot or a watch can supply the missing revisions.
 	if file := m.openSavedSnapshot(ctx, dstRevision); file != nil {
 		return m.copySnapshot(ctx, file)
 	}
@@ -329,8 +318,7 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
-	// "migrate finish" normally reports any writes to the source after the final revision. Check again here, because
-	// that command may have been killed early.
+	// "migrate finish" may have been killed before it could report lost writes.
 	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -342,8 +330,7 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction adds the source's latest compaction to the current batch, so that the destination compacts too.
-// It does nothing until the changes up to the compacted revision have been batched.
+// forwardCompaction adds the source's latest compaction to the batch, once the batch has reached that revision.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
@@ -375,8 +362,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
-			// A Pebbledash source may skip revision numbers, and a skipped revision produces no event. Request a
-			// progress notification, which is the only way to learn that the watch has passed such revisions.
+			// Pebbledash may skip revisions. Only a progress notification shows that the watch has passed them.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
@@ -427,9 +413,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: use progress notifications only if the source runs Pebbledash. etcd may send a notification before the
-		// events that it covers (etcd issue 15220). etcd's notifications are not needed anyway, because every etcd
-		// revision has an event.
+		// NB: ignore etcd's progress notifications, which may overtake their events (etcd issue 15220). Every etcd
+		// revision has an event anyway.
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {
@@ -441,11 +426,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld keeps a lagging destination from being reported as "in step". Lag is measured against m.head, the
-// source's last known revision, but the source is not polled while changes are being sent.
-//
-// queuedAt is when the current changes began to wait for the destination. If they have waited longer than pollInterval,
-// m.head is updated from the newest watch response.
+// refreshHeadIfOld updates m.head from the watch if changes have been queued for longer than pollInterval. The source
+// is not polled while changes are being sent, so a lagging destination would otherwise seem to be in step.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -491,8 +473,7 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// A lease that both clusters have can still differ: the source may have revoked it and reused its ID with
-		// another TTL. refreshTTLs covers that case by granting every lease again.
+		// refreshTTLs is needed because the source may have reused a lease ID with another TTL.
 		if there[id] && !refreshTTLs {
 			continue
 		}

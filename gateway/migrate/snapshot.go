@@ -31,8 +31,7 @@ func (m *mirror) snapshotPath() string {
 func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
-		// Start the watch before the download. Otherwise the source might compact away the revisions that follow the
-		// snapshot while the download is running.
+		// Watch first, or the source might compact the revisions after the snapshot during the download.
 		m.head = head.Revision
 		err = m.watchFrom(ctx, m.head+1)
 	}
@@ -49,8 +48,8 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// openSavedSnapshot opens the snapshot that an earlier attempt has left behind. It also starts a watch for the
-// changes that follow the snapshot. It returns nil if there is no usable snapshot.
+// openSavedSnapshot opens an earlier attempt's snapshot and watches the changes after it. It returns nil if there is no
+// usable snapshot.
 func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
@@ -62,8 +61,7 @@ func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snap
 		last, err = file.Versions(ctx, func(*mvcc.Version) error { return nil })
 	}
 	last = max(last, compacted)
-	// The snapshot is usable only if it is intact, it is newer than the destination, and the source still has all the
-	// changes since the snapshot.
+	// The snapshot must be newer than the destination, and the source must still have all later changes.
 	if err != nil || last <= dstRevision || last < m.compacted || last > m.head || m.watchFrom(ctx, last+1) != nil {
 		_ = file.Close()
 		return nil
@@ -141,8 +139,8 @@ func (m *mirror) lockWorkDir() (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Some network file systems cannot lock a directory, so fail only if another process holds the lock. Without a
-	// lock, two processes might garble the snapshot. snapshot.Open detects that, because it verifies the file's hash.
+	// Ignore other errors, because some network file systems cannot lock a directory. snapshot.Open still detects a
+	// garbled file.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")
@@ -157,8 +155,7 @@ func removeSnapshot(path string) error {
 	return nil
 }
 
-// errOldSnapshot means that the snapshot lacks the source's newest revisions. This happens if a proxy has fetched the
-// snapshot from a lagging member.
+// errOldSnapshot is returned if a proxy has fetched the snapshot from a lagging member.
 const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
 
 func (m *mirror) copyNewSnapshot(ctx context.Context) error {

@@ -9,8 +9,7 @@ import (
 // memberTimeout limits a request to one member of the destination.
 const memberTimeout = 5 * time.Second
 
-// checkSpace returns the reason why the destination would soon refuse writes, or "" if the destination has room. It
-// skips unreachable members.
+// checkSpace returns why the destination would soon refuse writes, or "" if it has room. It skips unreachable members.
 func checkSpace(ctx context.Context, to Endpoint) string {
 	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {

@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// completeEnd is the file offset just past the last complete response. Any data beyond this offset belongs to a
-	// fragmented WatchResponse that has not fully arrived, so the data may end in the middle of a revision.
+	// completeEnd is the offset just past the last complete response. The fragments beyond it may end in the middle of
+	// a revision.
 	completeEnd int64
 	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64
@@ -122,12 +122,10 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
 }
 
-// errLeftBehind means that the source has compacted changes that the watch has not delivered yet. The next attempt
-// takes the missing changes from a new snapshot.
+// errLeftBehind means that a compaction has overtaken the watch. The next attempt copies a new snapshot.
 const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
 
-// watchFrom starts a watch on the source at the given revision, and returns once the watch is created. The watch fills
-// the spool until ctx ends.
+// watchFrom creates a watch on the source, which fills the spool until ctx ends.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: true})
 	if err != nil {

@@ -11,11 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// A writeGuard detects clients' writes to the source cluster while [Finish] runs. All retries within Finish share one
-// guard.
+// A writeGuard detects client writes to the source across all attempts of [Finish].
 //
-// The guard ignores lease expiries, which go on for an hour (the TTL of Kubernetes events) after the last
-// kube-apiserver has stopped. Missing an expiry is safe, because the lease will also expire at the destination.
+// It ignores lease expiries, which go on for an hour after the last kube-apiserver has stopped. That is safe, because
+// the leases also expire at the destination.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
@@ -23,8 +22,7 @@ type writeGuard struct {
 	head int64
 }
 
-// check stores the source cluster's current revision in g.head. It fails if a client has written to the source since
-// the first check, unless g.force is set.
+// check advances g.head. Unless g.force is set, it fails if a client has written to the source since the first check.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
@@ -122,7 +120,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		// Only a nil response means that the lease has ended. A TTL of 0 means that it has under a second left.
+		// A lease with a TTL of 0 has not ended: it has under a second left.
 		leaseEnded[id] = r == nil
 	}
 	return leaseEnded[id], nil

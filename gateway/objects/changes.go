@@ -24,8 +24,7 @@ type Change struct {
 
 const annotationsPath = "metadata.annotations"
 
-// bookkeeping is the set of fields that the function [Changes] ignores. These fields change as a side effect when an
-// object is updated.
+// bookkeeping is the set of fields that change as a side effect of an update. [Changes] ignores them.
 var bookkeeping = map[string]bool{
 	"metadata.managedFields": true, "metadata.resourceVersion": true, "metadata.generation": true,
 	annotationsPath + "." + corev1.LastAppliedConfigAnnotation: true,
@@ -91,12 +90,10 @@ func (c *comparison) values(path string, before, after any) {
 	c.all = append(c.all, Change{Path: path, Before: before, After: after})
 }
 
-// idFields lists the fields that can identify a list item, in order of preference. A field is used only if
-// every item of the list has the field, and no two items have the same value in it.
+// idFields lists the fields that can identify a list item, in order of preference.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// lists compares two JSON arrays item by item. It pairs the items by one of idFields, such as "name". It returns false
-// if none of these fields is usable.
+// lists compares two JSON arrays item by item. It returns false if none of idFields can pair the items.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range idFields {
 		b, order, ok := byField(before, field)
@@ -116,8 +113,7 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField returns a map of the items in list, keyed by the value of the given field. It also returns the keys in the
-// list's order. ok is false if an item lacks the field, or if two items have the same key.
+// byField indexes list by the given field. ok is false unless every item has a distinct value in that field.
 func byField(list []any, field string) (items map[string]any, order []string, ok bool) {
 	items = map[string]any{}
 	for _, item := range list {
@@ -131,8 +127,7 @@ func byField(list []any, field string) (items map[string]any, order []string, ok
 	return items, order, true
 }
 
-// itemID formats a value that identifies a list item, such as the item's name or port (see idFields). It returns false
-// if the value is nil, a map or a list.
+// itemID formats the value of one of idFields. It returns false unless the value is a scalar.
 func itemID(value any) (string, bool) {
 	switch value := value.(type) {
 	case string:

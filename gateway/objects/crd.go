@@ -17,9 +17,8 @@ type CustomResource struct {
 // CustomResourceDefinition.
 func (c CustomResource) String() string { return c.Plural + "." + c.Group }
 
-// CustomResourceOf returns the resource that a CustomResourceDefinition defines. It also reports whether the given name
-// refers to that resource. The name may be the resource's plural, singular, short name or kind, with an optional
-// ".group" suffix.
+// CustomResourceOf returns the resource that definition defines, and reports whether name refers to it. name may be a
+// plural, singular, short name or kind, with an optional ".group" suffix.
 func CustomResourceOf(definition *unstructured.Unstructured, name string) (c CustomResource, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

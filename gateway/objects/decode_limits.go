@@ -9,8 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// These limits bound the time and memory for decoding a value. They protect against small malicious values. Real
-// objects stay far below the limits.
+// These limits bound the time and memory for decoding a malicious value. Real objects stay far below them.
 const (
 	// maxInflated limits the size of a value after decompression. etcd's default limit of a value is 1.5 MiB.
 	maxInflated = 16 << 20
@@ -19,8 +18,8 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the combined length of all field paths in an object. Long paths inflate the output: Changes
-	// lists a full path for each changed field, and YAML indents each field by its depth.
+	// maxPathBytes limits the combined length of an object's field paths, which inflate its YAML and the output of
+	// Changes.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.
@@ -87,8 +86,8 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes returns the combined length of the field paths of v and of everything nested in v. pathLen is the length of
-// the path to v. If the nesting is deeper than maxDepth, pathBytes returns more than maxPathBytes.
+// pathBytes returns the combined length of the paths to v and to everything in it. The result exceeds maxPathBytes if v
+// is nested too deeply.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {
 		return maxPathBytes + 1

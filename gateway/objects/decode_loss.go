@@ -24,8 +24,8 @@ type Loss struct {
 	content string
 }
 
-// metaClusterName is the protobuf field number of ObjectMeta.clusterName, which is not counted as a Loss. Until version
-// 1.24, Kubernetes wrote this field, always with an empty value.
+// metaClusterName is the field number of ObjectMeta.clusterName. Kubernetes wrote it until 1.24, always empty, so
+// dropping it is not a Loss.
 const metaClusterName = 15
 
 // Losses returns the parts of value that Decode drops, such as fields of a newer Kubernetes. Writing the decoded
@@ -48,8 +48,7 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message compares an encoded protobuf message with its Go struct type, and records a Loss for each field that the
-// struct lacks.
+// message records a Loss for each field of a protobuf message that typ lacks.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
@@ -82,9 +81,8 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		// Do not look for a [Loss] in a map of lists, such as map[string]ExtraValue. Protobuf wraps each list in an
-		// extra message. The list's Go type is a plain slice, so it does not show which fields of that message are
-		// known.
+		// Skip maps of lists, such as map[string]ExtraValue. Protobuf wraps each list in a message that the Go type
+		// does not describe.
 		if typ.Elem().Kind() != reflect.Slice {
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)
