@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// metrics holds the member's metrics. They use etcd's names where possible, so that etcd's alert rules and dashboards
-// work. The raft log's metrics are summed over all groups. The leadership metrics describe the core group.
+// metrics uses etcd's names where possible, so that etcd's alerts and dashboards work. Log metrics are summed over all
+// groups, and leadership metrics describe core.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram
@@ -39,8 +39,7 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates the member's metrics, and registers its histograms and Prometheus counters with reg, which may be
-// nil. Member.register exports the remaining metrics.
+// newMetrics creates the member's metrics. reg may be nil. The atomic fields are exported later, by Member.register.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -76,8 +75,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 // slowApply is the default of etcd's --warning-apply-duration.
 const slowApply = 100 * time.Millisecond
 
-// Observe implements prometheus.Observer. It records how long it took to write the effects of a batch of log entries to
-// the state.
+// Observe implements prometheus.Observer. It records how long a batch of log entries took to apply.
 func (m *metrics) Observe(seconds float64) {
 	m.commit.Observe(seconds)
 	if seconds > slowApply.Seconds() {
@@ -100,8 +98,7 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation counts a failed attempt to get the revision for a linearizable read. It counts nothing if err is nil or
-// the client has given up. A server-side timeout counts as a slow read, and any other error as a failed read.
+// confirmation counts a failed attempt to get the revision for a linearizable read, unless the client gave up.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
@@ -112,8 +109,7 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// endWrite updates the metrics when a pending write ends. As in etcd, proposals_failed_total counts the writes with an
-// unknown outcome, such as timeouts. It omits refusals, such as a put with an unknown lease.
+// endWrite updates the metrics when a write ends. As in etcd, a timeout counts as a failure, but a refusal does not.
 func (m *metrics) endWrite(op evaluate.Op, res *evaluate.Result, err error) {
 	m.pendingWrites.Add(-1)
 	switch {

@@ -12,11 +12,8 @@ const (
 	MirrorOn    = "on"
 )
 
-// loadMirroring reads from [MirrorTable] whether a migration is running. During a migration, the member refuses
-// ordinary writes, and leases do not expire.
-//
-// loadMirroring runs before a change to the table is acknowledged, so all later requests see the change. Earlier writes
-// may still be running, and [evaluate.Mirror] waits for them.
+// loadMirroring reads from [MirrorTable] whether a migration is running. It runs before a change to the table is
+// acknowledged, so later requests see the change. [evaluate.Mirror] waits for earlier writes.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -27,8 +24,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the revision below which a migration may have missed versions, or 0 if there is no such revision.
-// The source cluster had already compacted the missed versions, either before the migration began or while it ran.
+// mirrorBase returns the revision below which a migration may have missed versions because the source had compacted
+// them. It returns 0 if there is none.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

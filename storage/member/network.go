@@ -90,19 +90,15 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll starts the silence timer of each connected peer that has not sent a raft message yet. Without a timer,
-// [network.isSilent] would never report that peer.
-//
-// A member calls expectAll when it becomes the sequencer. Until then it may have heard only from the leader, because
-// followers send each other no raft messages.
+// expectAll lets [network.isSilent] report the connected peers that have never sent a raft message. A new sequencer
+// calls it, because followers do not hear from each other.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
 	}
 }
 
-// isSilent reports whether a member has sent nothing for about an election timeout. Such a member is partitioned or
-// paused, though its connection may still be open.
+// isSilent reports whether a member has sent no raft message for about an election timeout. It may still be connected.
 func (nw *network) isSilent(id uint64) bool {
 	return nw.silentTicks(id) > max(nw.cfg.ElectionTicks-2, 0)
 }
@@ -144,8 +140,8 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy counts the healthy members, including this one. Another member is healthy if it has been connected for
-// at least the given duration, and has not stopped sending raft messages (see isSilent).
+// countHealthy counts the members that are not silent and have been connected for atLeast. This member is always
+// healthy.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// Open opens or creates the member's data, and starts its groups. The member serves once Ready is closed. Joining
-// a cluster or reading a long log can take a while, and is aborted if ctx is cancelled.
+// Open opens or creates the member's data, and starts its groups. Cancelling ctx aborts it. The member serves once
+// Ready is closed.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -43,8 +43,7 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	// The disk may be full, so make room on it before opening the databases. Partly received snapshots are safe to
-	// delete, because the leader sends them again.
+	// Make room before opening the databases, in case the disk is full. The leader resends partly received snapshots.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
@@ -126,8 +125,7 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// Create the STARTED file once core has data, so that a later loss of that data is detected. A joining member has
-	// no data yet. It creates the file when core's snapshot arrives (see [observer.Restored]).
+	// Record that core has data, so that its loss can be detected. A joining member does this in [observer.Restored].
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err
@@ -215,8 +213,7 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Stop the groups when the member stops. Do not start this goroutine with Member.run, which does nothing once the
-	// member has failed. The groups are already running, and must be stopped even after a failure.
+	// The groups must be stopped even if the member has already failed. Member.run would do nothing in that case.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()
@@ -248,15 +245,14 @@ func (m *Member) startWorkers() {
 	m.run(m.tokenKeys.loop)
 }
 
-// onAdvance is called when this member has fully applied more revisions, that is, when [revline.Line.Closed] has grown.
+// onAdvance is called when the closed revision has grown.
 func (m *Member) onAdvance() {
 	m.compactions.advance()
 	m.readiness.update()
 	m.writes.releaseAnswers()
 }
 
-// onEventsDropped logs a rate-limited warning. [revline.Line] calls it after dropping watch events that it had buffered
-// while waiting for a lagging group.
+// onEventsDropped is called when [revline.Line] has dropped buffered watch events.
 func (m *Member) onEventsDropped() {
 	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
 		m.cfg.Logger.Warn("dropped buffered watch events because a raft group lags behind; watches will read them from the database",

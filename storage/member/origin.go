@@ -10,19 +10,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// originName is the name of the file that describes the cluster's initial state (see [origin]).
+// originName names the file that stores the [origin]. Its name and JSON are part of the file format and of the protocol
+// between members, and should not be changed.
 //
-// Raft assumes that all initial members begin with the same state, but never checks this. So members exchange their
-// origins when they connect, and refuse a member whose origin differs. A joining member adopts the cluster's origin.
-//
-// The origin cannot be stored in the VERSION file, because older releases refuse unknown fields there. Nor can it be
-// part of the cluster ID, which must match the ID that etcd and older releases compute.
-//
-// The file's name and JSON are part of the file format and of the protocol between members, and should not be changed.
+// The origin needs its own file: older releases refuse unknown fields in VERSION, and the cluster ID must match etcd's.
 const originName = "ORIGIN"
 
-// An origin describes the initial state of a cluster. Each member stores a copy. The copy is the zero value if the
-// member first ran under an older release. The zero value matches any origin.
+// An origin describes the initial state of a cluster. Raft assumes that all members begin with the same state, so they
+// compare their origins when they connect. A joining member adopts the cluster's origin.
+//
+// A member that first ran under an older release has the zero origin, which matches any other.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -51,8 +48,7 @@ func (o origin) encode() []byte {
 	return b
 }
 
-// admit returns an error if this member and a connecting member were created from different data. The argument is the
-// connecting member's [origin] as JSON.
+// admit returns an error if the encoded origin of a connecting member does not match o.
 func (o origin) admit(encoded string) error {
 	var other origin
 	if err := json.Unmarshal([]byte(encoded), &other); err != nil {
@@ -90,23 +86,22 @@ func (d *DataDir) readOrigin() (o origin, found bool, err error) {
 	return o, true, nil
 }
 
-// loadOrigin sets be.origin, which describes the data that this member was created from.
+// loadOrigin sets be.origin.
 //
-// REQUIRES: this process has not yet bootstrapped the core group.
+// REQUIRES: this process has not yet bootstrapped core.
 func (be *backend) loadOrigin(core *replica) (err error) {
 	var found bool
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// The ORIGIN file is missing because an older release restored this member. The raft log is not bootstrapped, so
-	// the member has never run. The core group therefore still has the revisions that the restore gave it.
+	// An older release restored this member and wrote no ORIGIN. The member has never run, so core is still in its
+	// initial state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }
 
-// checkRestored refuses to start a member that was restored a second time while its cluster kept running. For example,
-// an init container may repeat the restore after a volume is lost. Such a member has forgotten its votes and the writes
-// that it acknowledged.
+// checkRestored refuses to start a member that was restored again while its cluster kept running, for example by an
+// init container. Such a member has forgotten its votes and acknowledged writes.
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {

@@ -13,8 +13,7 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is the time until which this member doubts that it is still the sequencer: one election timeout after
-	// it last detected that the process had been suspended. The time is stored as a duration since env.began.
+	// doubtUntil is one election timeout after the last detected pause, as a duration since env.began.
 	doubtUntil atomic.Int64
 }
 
@@ -32,8 +31,8 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer and was recently paused, so that another member might have
-// been elected in its place. Safety does not depend on this check.
+// mayBeDeposed reports whether this member is the sequencer, but may have been replaced during a recent pause. Safety
+// does not depend on it.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.IsSoleVoter() {
 		return false

@@ -6,11 +6,9 @@ import (
 	"strings"
 )
 
-// The file PEERS lists the other members' peer URLs at the time of joining, one per line. The file's name and layout
-// are part of the file format, and should not be changed.
-//
-// A joining member needs these URLs until it has received the member list from the core group. If the member restarts
-// before then, its flags might no longer list the URLs.
+// peersName names the file that lists the other members' peer URLs, one per line. A joining member needs it if it
+// restarts with other flags before it has the member list. The name and layout are part of the file format, and should
+// not be changed.
 const peersName = "PEERS"
 
 // rememberPeers writes urls to the file PEERS. The file becomes durable later, when [DataDir.Bind] syncs the directory.

@@ -3,17 +3,16 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is a pseudo group number. [Member.RequestProgress] sends its requests as raft messages for this
-	// group. No real raft group has this number, so members of older releases ignore the message. The number is part of
-	// the protocol between members.
+	// progressGroup is the group number under which [Member.RequestProgress] sends its messages. No raft group has it,
+	// so older releases ignore them. It is part of the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the length of RequestProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.
 	maxProgressKey = 1024
 )
 
-// RequestProgress asks the other voters to send progress notifications to the watches of a resource. Each voter passes
-// key and revision to its [Config.ProgressWanted]. RequestProgress does not block, and the message may be lost.
+// RequestProgress asks the other voters to send progress notifications to the watches of a resource (see
+// [Config.ProgressWanted]). It does not block, and the message may be lost.
 func (m *Member) RequestProgress(key []byte, revision int64) {
 	r := m.backend.core.Replicas()
 	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {

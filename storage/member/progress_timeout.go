@@ -10,17 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// A request that may delete many keys has no fixed timeout, because a fixed timeout could report a failure for a delete
-// that later succeeds. Instead, the request waits as long as the sequencer makes progress on large requests. The
-// context key progressTimeoutKey marks such a request.
+// progressTimeoutKey marks the context of a request that may delete many keys. Such a request has no fixed timeout, or
+// a slow delete could be reported as failed and then succeed.
 
 type progressTimeoutKey struct{}
 
 // hasProgressTimeout reports whether the request in ctx has no fixed timeout, and times out only if progress stops.
 func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
 
-// withProgressTimeout runs fn with a timeout that is extended while the sequencer makes progress. fn's context is
-// cancelled once the request timeout has passed and the sequencer has stopped making progress.
+// withProgressTimeout runs fn with the request timeout, which it extends while the sequencer makes progress.
 func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Context) error) error {
 	progressCtx, cancel := context.WithCancelCause(context.WithValue(ctx, progressTimeoutKey{}, true))
 	defer cancel(nil)
@@ -37,8 +35,7 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls the progress function until its result stops changing, a poll fails, or ctx ends. As an exception,
-// a failed first poll is retried.
+// waitForIdle polls progress until the result stops changing, a poll after the first fails, or ctx ends.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()
@@ -87,8 +84,7 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorkCounter answers the peer RPC methodWorkCounter. It returns a counter that grows while this member works on
-// large requests.
+// serveWorkCounter serves methodWorkCounter.
 func (be *backend) serveWorkCounter() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

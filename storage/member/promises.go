@@ -7,11 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4).
-//
-// A promise holds a revision, and a log index for each group. Once a member has applied those indexes, it has every
-// change up to that revision, and may serve the revision. A member also compares the indexes with its own to find out
-// how far it lags.
+// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4). They
+// also use it to tell how far they lag.
 type promises struct {
 	*env
 	backend *backend
@@ -21,8 +18,7 @@ type promises struct {
 	newest atomic.Pointer[revline.Promise]
 }
 
-// send tells the other members the closed revision, and the log index that they must apply in each group to reach it
-// (a [revline.Promise]).
+// send sends the current promise to the other members.
 func (ps *promises) send() {
 	r := ps.backend.core.Replicas()
 	if ps.network.peers == nil || r.Alone() {
@@ -42,8 +38,7 @@ func (ps *promises) send() {
 	}
 }
 
-// note records a [revline.Promise] from the sequencer in ps.newest. It ignores p if a promise from a later epoch has
-// already arrived.
+// note records p as the newest promise, unless one from a later epoch has arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()
@@ -63,8 +58,7 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn reports whether this member lags more than group.MaxLeadLag entries behind the sequencer in the group of
-// ps.backend.replicas[i]. It takes the sequencer's log index from the newest [revline.Promise].
+// lagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the newest promise.
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

@@ -31,14 +31,13 @@ const (
 	methodLinearizableMembers
 	// methodHash asks a member for a checksum of its keys and values. It may be called on any member.
 	methodHash
-	// methodDoChecked is like methodDo, but its payload begins with a [TableVersion]. The sequencer refuses the write
-	// if that table of records has changed since the caller checked the request.
+	// methodDoChecked is like methodDo, but its payload begins with a [TableVersion]. The write fails if that table has
+	// changed.
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.
 	methodCaughtUp
-	// methodFormats asks a member for the newest format level that it can read. The request may also carry a level. The
-	// member then raises the level of its data directory to at least that value. methodFormats may be called on any
-	// member.
+	// methodFormats asks any member for the newest format level that it can read. If the request carries a level, the
+	// member also raises its data directory to that level.
 	methodFormats
 	// methodTime asks a member for that member's current time. Any member serves this method.
 	methodTime
@@ -92,8 +91,7 @@ func toRemote(err error) error {
 	return &peer.RemoteError{Message: err.Error()}
 }
 
-// fromRemote converts the error of a peer RPC into a local error. It decodes the result of toRemote, and maps transport
-// failures to errors of package group.
+// fromRemote decodes the result of toRemote, and maps transport failures to errors of package group.
 func fromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {

@@ -31,8 +31,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Register the receiving replica now, and not on the background goroutine. The registration prevents the truncation
-	// of the log entries that follow the snapshot.
+	// Register the receiver before starting the goroutine, or the log could be truncated in between.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
@@ -53,8 +52,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Report the result only for the latest snapshot request of the current term. Raft would mistake the result of
-		// an older request for the result of the latest one.
+		// Do not report the result of an older request. Raft would take it for that of the latest one.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -105,8 +103,7 @@ func snapshotBackoff(failures int) time.Duration {
 	return min(pause, maxPause)
 }
 
-// waitBackoff delays the next snapshot to a replica by d. If the replica's member reconnects, waitBackoff returns
-// early, because the cause of the last failure may be gone. It also returns early if the raft term changes.
+// waitBackoff waits for d, or until the receiver reconnects or the raft term changes.
 func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard, d time.Duration) {
 	before := rt.network.connectedSince(l.to)
 	timer := rt.cfg.Clock.NewTimer(d)
@@ -126,8 +123,7 @@ func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard
 	}
 }
 
-// checkStillUseful returns an error if the snapshot being sent has become useless to its receiver. This happens if the
-// raft term has ended, or if the log entries after the snapshot are no longer retained.
+// checkStillUseful returns an error if the snapshot being sent has become useless to its receiver.
 func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	switch {
 	case r.Status().Term != l.term:
@@ -138,9 +134,8 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A corrupt member must not send
-// snapshots, because they would copy the damage to a healthy member. The sender and the receiver could then form a
-// majority when the members compare their checksums.
+// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. Its snapshots would spread the damage,
+// perhaps to a majority.
 func (rt *raftTransport) checkNotCorrupt() error {
 	_, rows, err := rt.records.get(alarm.Table)
 	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.id.MemberID}.Row()]; isNamed {
@@ -149,8 +144,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns a low estimate of a snapshot's size. The sender puts the result into the snapshot's Data
-// field, which raft ignores. The receiver compares the estimate with its free disk space.
+// encodedSnapshotSize returns a low estimate of a snapshot's size, for the receiver's checkRoom. It travels in the
+// snapshot's Data field, which raft ignores.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
@@ -214,9 +209,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the data of a received snapshot does not match the index and term in its metadata")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Wait until the local raft node has processed the snapshot. As soon as this handler returns, the leader sends
-	// the entries that follow the snapshot. If those entries arrived before the snapshot was processed, the node
-	// would reject them, and the leader would send another snapshot.
+	// Wait until raft has processed the snapshot. Otherwise it could reject the entries that follow, and the leader
+	// would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

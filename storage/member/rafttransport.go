@@ -43,11 +43,9 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An append without entries carries only the commit index. The sequencer can delay such an append, because the
-		// commit index alone is of no use to the receiver. To advance its revision, the receiver also needs the next
-		// entry or [revline.Promise].
-		//
-		// Any other leader sends the append at once, because the sequencer needs the commit index to answer requests.
+		// An empty append carries only the commit index. The sequencer can delay it, because the receiver also needs
+		// the next entry or promise to advance. Other leaders cannot, because the sequencer needs it to answer
+		// requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe

@@ -23,8 +23,7 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads. It is a [heldReader], which is safe to use during shutdown. Config.Through may have
-	// wrapped it, for example in a cache.
+	// reader serves clients' reads. It is a [heldReader], possibly wrapped by Config.Through.
 	reader evaluate.Reader
 	points pointQueue
 }
@@ -32,10 +31,8 @@ type readPath struct {
 // Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
 // revision includes every write acknowledged before the call.
 //
-// If the caller has checked the request against a table of cluster records, such as the auth table, checkedVersion is
-// that table's version. Otherwise it is zero. If the table has changed since the check, Read fails with
-// evaluate.ErrRecordsChanged. A linearizable read detects every change acknowledged before the call, and a serializable
-// read only those applied on this member.
+// If checkedVersion is not zero and its table has changed, Read fails with evaluate.ErrRecordsChanged. A serializable
+// read detects only the changes applied on this member.
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
 ) (evaluate.Result, error) {
@@ -51,8 +48,7 @@ func (m *Member) Read(
 	return res, err
 }
 
-// atHead chooses the revision for a read, and calls fn with it. If a concurrent compaction makes fn fail with
-// mvcc.ErrCompacted, atHead retries at a newer revision.
+// atHead chooses the revision for a read, and calls fn with it. It retries if a concurrent compaction makes fn fail.
 func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, fn func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
@@ -70,9 +66,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry if a concurrent compaction may have caused ErrCompacted. This can happen in two ways:
-		//   - The compaction passed the revision that was chosen for the read.
-		//   - The compaction took effect between a transaction's comparisons and its operations.
+		// Retry if a compaction has passed head, or took effect during fn, for example between a transaction's
+		// comparisons and its operations.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -95,11 +90,7 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// The caller has checked the request against one version of a table, such as the auth table. The read must fail if
-	// the table has changed since.
-	//
-	// Compare the versions just before w.Begin starts the answer. If w.Begin is never called, compare them after the
-	// read.
+	// Check the table's version just before w.Begin starts the answer, or after the read if w.Begin is never called.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -111,8 +102,7 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
-		// atHead retries this closure after ErrCompacted. The retry cannot deliver a key twice, because Stream returns
-		// that error only before it has delivered any key.
+		// A retry cannot deliver a key twice, because Stream returns ErrCompacted only before the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
@@ -123,8 +113,7 @@ func (m *Member) RangeStream(
 
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// Fast path on the sequencer. It skips the check that this member is still the sequencer, which is unnecessary if
-	// the read is serializable or if there is no other voter.
+	// Fast path: the sequencer need not confirm its role for a serializable read, or if it is the only voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
@@ -147,8 +136,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			// The sequencer has seen a compaction that has not taken effect on this member. Compactions are logged in
-			// the core group, so wait for that group too.
+			// Wait for core too, whose log holds a compaction that has not taken effect here.
 			groups = groups.With(mvcc.CoreGroup)
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
@@ -163,8 +151,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	return p.Revision, err
 }
 
-// awaitPoint asks the sequencer which revision and log indexes a linearizable read of the groups must wait for. It asks
-// again if the sequencer changes.
+// awaitPoint asks the sequencer for the point that a linearizable read must wait for. It retries if the sequencer
+// changes.
 func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
 	err = rp.seq.retry(ctx, func(ctx context.Context) (err error) {
 		p, err = rp.point(ctx, groups)
@@ -190,11 +178,11 @@ func (m *Member) Closed() int64 { return m.backend.line.Closed() }
 // Compacted returns the compacted revision, or 0 if there never was a compaction.
 func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
 
-// Changes calls fn for every change to a range of keys in the main revisions [from, to], in revision order. key and end
-// have the meaning of etcd's key and range_end. The events have no PrevKv. Changes stops at the first error of fn. If
-// the revisions start below the compacted revision, Changes returns mvcc.ErrCompacted without calling fn.
+// Changes calls fn for every change in the main revisions [from, to], in order, until fn fails. key and end select the
+// keys, as in etcd. The events have no PrevKv. If from is below the compacted revision, Changes returns
+// mvcc.ErrCompacted without calling fn.
 //
-// REQUIRES: all revisions in [from, to] are closed, that is, this member has applied everything up to them.
+// REQUIRES: the revisions are closed.
 func (m *Member) Changes(
 	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -205,11 +193,10 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes whose main revision is rev, or returns mvcc.ErrCompacted. The returned forEach
-// function walks the changes as Member.Changes does, and may be called once. The caller must call release to close the
-// view.
+// ChangesAt opens a view of the changes at main revision rev, or returns mvcc.ErrCompacted. forEach walks them like
+// Member.Changes, and may be called once. The caller must call release.
 //
-// REQUIRES: rev is closed, that is, this member has applied everything up to rev.
+// REQUIRES: rev is closed.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped
