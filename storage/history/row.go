@@ -19,10 +19,10 @@ const (
 	tableVersions  = 'v'
 )
 
-// slotSpan is the length of a [slot], the period of time by which rows are grouped. It is part of the file format.
+// slotSpan is the length of a [slot]. It is part of the file format.
 const slotSpan = 10 * time.Minute
 
-// slot identifies a period of length slotSpan. Slots are numbered from the Unix epoch.
+// slot identifies one of the periods by which rows are grouped. Slots are numbered from the Unix epoch.
 type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
@@ -30,8 +30,7 @@ func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Mil
 // begin returns the time at which the ten-minute period s starts.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
-// slotPrefixLen is the length of the prefix of a row's key. The prefix has one byte that identifies the table, and four
-// bytes for the number of the row's time [slot].
+// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot].
 const slotPrefixLen = 5
 
 func (s slot) table(dst []byte, table byte) []byte {
@@ -50,8 +49,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 
 var errBadRow = errors.New("history: a stored version of a key is damaged")
 
-// splitRow decodes a row of tableVersions into a ten-minute [slot] and a version of a key. The version shares the row's
-// memory.
+// splitRow decodes a row of tableVersions. The version shares the row's memory.
 func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {
 	prefix, main, sub, err := engine.SplitVersion(key)
 	if err != nil || len(prefix) <= slotPrefixLen || prefix[0] != tableVersions || main <= 0 {

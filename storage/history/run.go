@@ -18,8 +18,8 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes the non-overlapping sstables of a [run]. Each sstable holds the versions of only one time [slot] and
-// one [class] of keys. Expired versions can therefore be deleted as whole files.
+// runWriter writes the non-overlapping sstables of a [run]. Each holds only one [slot] and one [class], so that expired
+// versions can be deleted as whole files.
 type runWriter struct {
 	history *Store
 	run
@@ -104,8 +104,7 @@ func (st *Store) drop(r *run) {
 	}
 }
 
-// add ingests r's sstables into the history database. It then records that the history covers the given interval of
-// group g's revisions.
+// add ingests r's sstables, and then records the given interval of group g as covered.
 func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()
 	defer st.writeMu.Unlock()
@@ -148,8 +147,7 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	return nil
 }
 
-// addSlots adds newSlots to st.present, the list of slots (ten-minute periods) that may hold versions. Call it before
-// ingesting versions into newSlots.
+// addSlots adds newSlots to st.present. Call it before ingesting versions into them.
 func (st *Store) addSlots(newSlots []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -24,19 +24,15 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits holds the common limits, which apply to every resource that has no entry in Resources.
-	// Limits.MaxBytes, unless 0, also limits the total size of the history.
+	// Limits applies to every resource that is not in Resources. Its MaxBytes, unless 0, also limits the total size of
+	// the history.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the revision up to which the member has applied every change. If Closed is nil, all revisions
-	// count as applied.
-	//
-	// After a crash, the history can hold revisions above Closed until the raft log is replayed. If trimming needs the
-	// times of those revisions, it waits for Closed to catch up (see [errBehind]).
+	// Closed returns the member's closed revision. If it is nil, all revisions count as closed.
 	Closed func() int64
 }
 
@@ -58,8 +54,7 @@ func (c *Config) setDefaults() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is the disk space that the history leaves free for the member. If the free space falls below
-	// leastSpace, the history deletes its oldest versions.
+	// leastSpace is the disk space that the history leaves free for the member, by deleting versions if necessary.
 	leastSpace = 512 << 20
 )
 
@@ -71,8 +66,7 @@ type Store struct {
 
 	fuse *engine.Fuse
 
-	// stores are the groups' MVCC stores. They hold the times of revisions, and the versions that have not yet moved to
-	// the history.
+	// stores are the groups' MVCC stores.
 	stores []*mvcc.Store
 	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool
@@ -84,8 +78,7 @@ type Store struct {
 	// covered holds the result of [Store.Covered] for each group. Trimming does not change it, but updates
 	// Store.forgotten.
 	covered intervals
-	// forgotten maps the name of each [class] of keys to a cutoff time. Trimming may have deleted the class's versions
-	// from before that time (see trim.go). The map includes classes that no longer exist.
+	// forgotten holds, for each current or former [class], the time before which versions may be missing.
 	forgotten map[string]time.Time
 	// present is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
 	present []slot
@@ -106,8 +99,7 @@ var ErrFailed = errors.New("the history is unavailable until the member restarts
 // DamagedSuffix is appended to the name of a damaged history's directory when [Open] moves it aside.
 const DamagedSuffix = ".damaged"
 
-// Open opens a history, or creates an empty one. If the history is damaged, Open renames its directory to <dir>.damaged
-// and starts an empty history.
+// Open opens or creates a history. It renames a damaged history to <dir>.damaged and starts an empty one.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
@@ -215,16 +207,14 @@ func (st *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that trimming must wait until the member has replayed its raft log. A crash can lose the state's
-// newest revisions while the history keeps them. A [cut] needs the timestamps of these revisions, and timestamps are
-// stored only in the state.
+// errBehind means that trimming must wait for the replay of the raft log. After a crash, the state can lack the
+// timestamps that a [cut] needs.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
 const behindRetryDelay = 100 * time.Millisecond
 
-// tryTrim calls Trim. It returns false if the member must first replay more of its log ([errBehind]). The caller must
-// then try again.
+// tryTrim calls Trim. It returns false if the caller must try again later ([errBehind]).
 func (st *Store) tryTrim(ctx context.Context) bool {
 	err := st.Trim(ctx)
 	if errors.Is(err, errBehind) {
@@ -236,10 +226,8 @@ func (st *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit.
-//
-// The history grows while [mvcc.Store.Scrub] moves compacted versions into it. MakeRoom is called between the steps of
-// Scrub, so the history never grows far beyond the limit.
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
+// scrub, so the history never grows far beyond the limit.
 func (st *Store) MakeRoom(ctx context.Context) {
 	if !st.grown.Swap(false) {
 		return
@@ -277,9 +265,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. The history
-// received every version that these revisions overwrote or deleted. Trimming may have removed some of those versions
-// since.
+// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. Some of their
+// versions may have been trimmed since.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

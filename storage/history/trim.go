@@ -11,21 +11,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The rows of tableForgotten record how far back the history is complete. There is one row for each [class], a set of
-// keys with the same limits. The row holds a time: versions from before that time may be missing. Two values are
-// special:
-//   - 0 means that no version is missing.
-//   - [Latest], a time in the far future, means that the history is turned off for the class.
+// tableForgotten records, for each [class], the time before which versions may be missing. The time is 0 if none are
+// missing, and [Latest] if the history is off for the class.
 //
-// A resource with its own limits is a class of its own. If the operator removes those limits, the class ends, but its
-// row stays. Without the row, the resource's history would look complete although versions have been deleted.
+// A resource's row stays when its own limits are removed. Otherwise its trimmed history would look complete.
 
-// retentionMargin is added to the retention period before a [slot] (ten minutes of versions) is dropped. The margin
-// allows for clock skew between sequencers, and for the one-second precision of revision times.
+// retentionMargin extends the retention period, to allow for clock skew between sequencers and for the one-second
+// precision of revision times.
 const retentionMargin = time.Minute
 
-// readForgotten loads st.forgotten from tableForgotten. That table holds a time for each [class] of keys. Versions from
-// before that time may be missing from the history.
+// readForgotten loads st.forgotten from tableForgotten.
 func (st *Store) readForgotten() error {
 	return each(st.db, tableForgotten, func(key, row []byte) error {
 		if len(row) != 8 {
@@ -48,17 +43,15 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// updateForgotten updates tableForgotten, which holds for each class of keys the time before which versions may be
-// missing. These times depend on the configuration, which may have changed since the last Open. For example, if the
-// history has just been turned on for a resource, that resource's history is complete only from now on.
+// updateForgotten adapts tableForgotten to the current configuration. For example, a resource whose history has just
+// been turned on is complete only from now on.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This class of keys is new, for example because a resource has just been given its own limits. Start from
-			// the cutoff time of the default class (""), to which the keys belonged before.
+			// A new class inherits the time of the default class, to which its keys belonged.
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -118,17 +111,15 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim enforces the age and size limits, by deleting whole ten-minute slots. If only part of a large [slot] has to go,
-// trim stops and returns that part as a [cut] for the caller to delete.
-//
-// If the cut fails, the caller calls trim again with skipCut set. trim then deletes that slot whole.
+// trim enforces the age and size limits by deleting whole slots. If only part of a large [slot] has to go, trim stops
+// and returns a [cut] for the caller to carry out. With skipCut, it deletes the first such slot whole instead.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := st.cfg.Clock.Now()
-	// firstKept holds the oldest time slot to keep for each [class], a set of keys with the same limits.
+	// firstKept holds the oldest slot to keep for each class.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
 		// By default, keep nothing: point past the newest time slot.
@@ -182,8 +173,8 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten chooses the old time slots to drop so that one [class] of keys fits in maxBytes. It deletes nothing, but
-// advances firstKept[class] past these slots. If only part of a large slot has to go, it returns that part as a [cut].
+// shorten advances firstKept[class] until the class fits in maxBytes. If only part of a large slot has to go, it
+// returns a [cut]. It deletes nothing.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -221,8 +212,7 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the expired versions in the given time slots. firstKept has one element for each [class] of keys: its
-// oldest unexpired slot.
+// forget deletes the versions of each class from the slots before firstKept[class].
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -258,8 +248,7 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
 		return err
 	}
-	// Record that versions are missing before deleting them, so that the history never looks complete when it is not.
-	// The deletion affects each class of keys for which the time slot s has expired.
+	// Record the deletion first, so that the history never looks complete when it is not.
 	if err := st.noteMissing(s, (s + 1).begin(), func(class int) bool { return s < firstKept[class] }, math.MaxInt64); err != nil {
 		return err
 	}
@@ -269,9 +258,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing does the bookkeeping for a deletion from time slot s. It records that the history is complete only from
-// the given time onwards, and removes the deleted versions from the size statistics (see forgetUsage for rev). Both
-// steps apply only to the classes (sets of keys with the same limits) for which match returns true.
+// noteMissing records a deletion from slot s. It marks the matching classes as incomplete until the given time, and
+// drops their usage rows up to revision rev.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -280,8 +268,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// The name may come from an earlier configuration, and be missing from byName. The lookup then yields class 0,
-		// which is right: the resource now has the default limits.
+		// A resource that no longer has its own limits maps to class 0, the default.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -307,9 +294,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage removes deleted versions from the size statistics ([Usage] rows) of time slot s. It deletes a row if two
-// conditions hold: the function match accepts the [class] of the row's resource, and the row counts nothing beyond
-// revision rev.
+// forgetUsage deletes the [Usage] rows of the matching classes in slot s, up to revision rev.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -337,8 +322,7 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll enforces the history's total size limit, and keeps leastSpace bytes free on the disk. It deletes whole time
-// slots, oldest first. The result and skipCut have the same meaning as in [Store.trim].
+// trimAll is like [Store.trim], but enforces the total size limit and keeps leastSpace bytes free on the disk.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {

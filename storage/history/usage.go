@@ -24,8 +24,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies the [Usage] of one resource in one ten-minute [slot]. A version counts in the slot in which it
-// was replaced. Each round of a scrub writes its own row for a usageKey, and readers add up these rows.
+// usageKey identifies the [Usage] of one resource in one [slot]. Each round of a scrub writes its own row, and readers
+// add up the rows.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -61,10 +61,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten reads the usage row at key, and adds its counts to u. It does nothing if there is no such row.
-//
-// The key contains the last revision of a round of [mvcc.Store.Scrub]. After this member has received a snapshot, two
-// rounds can end at the same revision. The second round must not overwrite the counts of the first.
+// addWritten adds the counts already stored at key, if any, to u. After a snapshot, two rounds of a scrub can end at
+// the same revision and so share a key.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -78,8 +76,8 @@ func (st *Store) addWritten(key []byte, u *Usage) error {
 	return errors.Join(err, closer.Close())
 }
 
-// Usage returns the usage of each Kubernetes resource, and the history's total size on disk. The map key is the
-// resource's path below --etcd-prefix, such as "pods". Keys that belong to no resource are counted under "".
+// Usage returns the usage of each resource, such as "pods", and the history's total size on disk. Keys that belong to
+// no resource are counted under "".
 func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
 	all = map[string]Usage{}
 	err = st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {

@@ -146,8 +146,7 @@ type Group struct {
 	Records  []mvcc.RecordTable
 }
 
-// Unapplied returns the number of log entries that are not applied to the state. Some of them may be uncommitted; only
-// a running member can tell.
+// Unapplied returns the number of log entries that are not applied to the state. Some may be uncommitted.
 func (g *Group) Unapplied() uint64 {
 	if !g.Begun || g.Last < g.Applied.Index {
 		return 0
@@ -224,11 +223,10 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that lag behind in a multi-group change. Such a group has not applied its
-// part of the change, although another group has. The part may even be missing from the lagging group's log.
+// Incomplete returns the names of the groups that have yet to apply their part of a multi-group change. The part may
+// even be missing from their logs.
 //
-// NB: a stopped member can have several incomplete changes, but core stores only the latest. A group that lags behind
-// an earlier change is overlooked if it has no part in the latest one.
+// NB: core stores only the latest decision, so Incomplete overlooks a lagging group that has no part in it.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()
@@ -245,8 +243,7 @@ func (d *Dir) Incomplete() (names []string, err error) {
 			case completed < decided && slices.Contains(parts, g.ID):
 				names = append(names, g.Name)
 			case completed > decided && !slices.Contains(names, groups[0].Name):
-				// The core group is behind group g: g has applied its part of a multi-group change, but core has not
-				// applied the entry that decides the change.
+				// Core lags: g has applied a completion, but core has not applied its decision.
 				names = append(names, groups[0].Name)
 			}
 		}
@@ -280,8 +277,7 @@ func (d *Dir) space() (*keyspace.Space, error) {
 	return keyspace.New(d.routes, stores), nil
 }
 
-// Keys calls fn for every key with the prefix, in order. It reads at the given revision, or at the latest applied one
-// if revision is 0. If keysOnly is set, the values are omitted.
+// Keys calls fn for every key with the prefix, in order. A revision of 0 means the latest applied one.
 func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly bool, fn func(*mvccpb.KeyValue) error) error {
 	return d.guard(func() error {
 		space, err := d.space()
@@ -332,8 +328,7 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
-	// The versions are not stored in order. So each pass reads all of them, and selects the oldest remaining
-	// versions that fit into d.historyBytes.
+	// The versions arrive in no order, so each pass selects the oldest remaining ones that fit in d.historyBytes.
 	for after := (mvcc.Revision{}); ; {
 		w := versionWindow{after: after, limit: d.historyBytes}
 		if err := d.eachVersion(ctx, key, w.add); err != nil {

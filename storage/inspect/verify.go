@@ -156,8 +156,7 @@ func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	return reportUnknownRows(d.state, "the state database has", known, report)
 }
 
-// reportUnknownRows reports each group that has rows in db but is not in knownIDs. It reads only the first row of
-// each group. Each message begins with prefix, such as "the logs have".
+// reportUnknownRows reports each group that has rows in db but is not in knownIDs. Each message begins with prefix.
 func reportUnknownRows(db *engine.DB, prefix string, knownIDs map[mvcc.GroupID]bool, report func(Damage)) (err error) {
 	it, err := db.NewIter(nil)
 	if err != nil {

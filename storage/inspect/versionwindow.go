@@ -17,14 +17,12 @@ type versionWindow struct {
 	versions []*mvcc.Version
 	// size is the total size of the values in versions.
 	size int
-	// isCut is set once the versions exceed versionWindow.limit. The window then keeps only the revisions below
-	// versionWindow.end, and leaves the rest to a later pass.
+	// isCut is set once the window has overflowed. It then keeps only the revisions below end.
 	isCut bool
 	end   mvcc.Revision
 }
 
-// add stores a copy of v if its revision is within the window's range. If the window then exceeds its size limit, add
-// drops the newest versions.
+// add stores a copy of v if it is within the window. If the window overflows, add drops the newest versions.
 func (w *versionWindow) add(v *mvcc.Version) error {
 	if v.Rev.Compare(w.after) <= 0 || w.isCut && v.Rev.Compare(w.end) >= 0 {
 		return nil

@@ -2,14 +2,13 @@ package keyspace
 
 import "slices"
 
-// PendingCompactions is a queue of compactions that the core group has committed but that are not yet in effect. A
-// compaction waits until this member has applied everything up to its revision. PendingCompactions is not safe for
-// concurrent use.
+// PendingCompactions queues committed compactions until this member has applied everything up to their revisions. It is
+// not safe for concurrent use.
 type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64
-	// revisions holds the revisions of all pending compactions, in ascending order. Keeping only the newest would be a
-	// moving target: a member that always lags might never reach it, and so never compact.
+	// revisions holds all pending compactions, in ascending order. If only the newest were kept, a member that always
+	// lags might never compact.
 	revisions []int64
 }
 
@@ -37,8 +36,7 @@ func (p *PendingCompactions) First() int64 {
 // Len returns the number of pending compactions.
 func (p *PendingCompactions) Len() int { return len(p.revisions) }
 
-// Take removes the compactions at or below upTo. It returns the revision of the newest removed one, or 0 if there
-// is none.
+// Take removes the compactions at or below upTo. It returns their highest revision, or 0 if there are none.
 func (p *PendingCompactions) Take(upTo int64) (rev int64) {
 	n := 0
 	for n < len(p.revisions) && p.revisions[n] <= upTo {

@@ -37,8 +37,7 @@ type Space struct {
 	counts    mvcc.Counts
 }
 
-// New returns a Space over the given stores. Every group of the router must have a store. The Space starts at the
-// highest compacted revision of any store.
+// New returns a Space over the given stores. Every group of the router must have a store.
 func New(router Router, stores map[mvcc.GroupID]*mvcc.Store) *Space {
 	s := &Space{Router: router}
 	for _, g := range slices.Sorted(maps.Keys(stores)) {
@@ -83,7 +82,8 @@ func (s *Space) Revision() int64 {
 // raise it.
 func (s *Space) Compacted() int64 { return s.compacted.Load() }
 
-// SetCompacted makes a compaction at rev effective in all groups, unless a later compaction is already effective.
+// SetCompacted raises the compacted revision of all groups to rev.
+//
 // REQUIRES: every group has applied all its changes up to rev.
 func (s *Space) SetCompacted(rev int64) {
 	s.RaiseFloor(rev)
@@ -194,11 +194,8 @@ func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 	return keys, nil
 }
 
-// Changes calls fn for every change to a key in span, in revision order. It covers the main revisions [from, to]. The
-// events have no PrevKv.
-//
-// Changes stops at fn's first error and returns it. If from < s.Compacted(), Changes returns mvcc.ErrCompacted without
-// calling fn.
+// Changes calls fn for every change to a key in span during the revisions [from, to], in order. The events have no
+// PrevKv. Changes returns fn's first error, or mvcc.ErrCompacted if from < s.Compacted().
 func (s *Space) Changes(
 	ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error,
 ) error {
@@ -229,8 +226,7 @@ func (s *Space) OpenChanges(rev int64) (*mvcc.ChangesView, error) {
 	return v, nil
 }
 
-// HashKV returns a checksum of the versions at or below rev, like mvcc.Store.HashKV. It also returns the compacted
-// revision on which the checksum is based.
+// HashKV is like [mvcc.Store.HashKV], for all groups.
 func (s *Space) HashKV(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	return mvcc.HashKV(ctx, s.all, rev, s.Compacted())
 }
