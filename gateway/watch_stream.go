@@ -19,30 +19,26 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// watchStream is the state of one Watch call. Its fields belong to the goroutine that runs watchStream.serve. Other
-// goroutines may use only the channels and atomics.
+// watchStream is the state of one Watch call. It belongs to the goroutine that runs serve, except for the channels and
+// atomics.
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying points to the gRPC stream of the Watch call. It is set only if the transport implements AsyncReceiver.
-	// It is reset to nil when the client half-closes the stream.
+	// underlying is the gRPC stream that arrivals polls, if any. It becomes nil when the client half-closes the stream.
 	underlying *serverStream
 	// arrivals lets the stream poll for requests without blocking. It is nil if the transport does not support that.
 	arrivals transport.AsyncReceiver
-	// requests and recvErr are used only if the transport cannot signal that a request has arrived. A separate
-	// goroutine then receives from the stream, and passes each request or error through these channels.
+	// requests and recvErr are fed by the receive goroutine, which runs only if arrivals is nil.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
-	// corker lets the streams of one connection share a socket write when an event wakes many of them. The field is nil
-	// with grpc-go.
+	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.
 	corker transport.Corker
 
 	// woken is set by ws.wake to tell ws.handlePending that there may be work.
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending. A busy stream uses the count to check only occasionally whether progress
-	// notifications are due (see deliveriesPerTick and pushProgress).
+	// turn counts the calls of handlePending.
 	turn    uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
@@ -67,8 +63,7 @@ func (ws *watchStream) wake() {
 	ws.events.Poke()
 }
 
-// connect arranges for ws.wake to be called when a request arrives. It also sets ws.corker, if the transport can
-// combine several responses into one socket write.
+// connect arranges for ws.wake to be called when a request arrives. It also sets up ws.corker.
 func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
@@ -178,8 +173,7 @@ func (ws *watchStream) serve(ctx context.Context) error {
 	}
 }
 
-// wait blocks until the stream may have work. It selects on as few channels as possible, because each channel adds to
-// the cost of every event.
+// wait blocks until the stream may have work. Keep the select small: each channel adds to the cost of every event.
 func (ws *watchStream) wait() error {
 	if ws.ticks == nil {
 		<-ws.events.Wake()
@@ -196,8 +190,7 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is how many batches of events a busy stream sends between two checks of its progress ticker.
 const deliveriesPerTick = 16
 
-// handlePending does the stream's work between two deliveries of events. It sends the periodic progress notifications
-// that are due, and handles the client's new requests. It fails if the RPC has ended or the server is stopping.
+// handlePending handles ticks and new requests. It fails if the RPC has ended or the server is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -229,9 +222,7 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Leave the loop, so that serve can try to answer the progress request now. Otherwise the answer could be
-			// lost, for example if the client's next request cancelled the last watch. ws.wake makes the next call of
-			// handlePending resume this loop.
+			// Let serve answer the progress request first, because the next request might cancel the last watch.
 			ws.wake()
 			break
 		}
@@ -390,13 +381,12 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes keeps a watch response with several revisions below 4 MiB, the default limit of gRPC's clients. The
-// watch cache already limits each delivery (watchcache.Config.ChunkBytes). But it only estimates the sizes of PrevKvs,
-// so the real response can be larger.
+// maxMergedBytes keeps a response with several revisions below gRPC's default limit of 4 MiB.
+// watchcache.Config.ChunkBytes is not enough, because the hub only estimates the size of PrevKvs.
 const maxMergedBytes = 3 << 20
 
-// sendEvents sends a delivery in one response, or in several if it is long. It never splits a revision. If
-// previous values make a revision too large for memory, it passes that revision to deliverLarge.
+// sendEvents sends a delivery, and splits a long one between revisions. A revision whose previous values make it too
+// large goes to deliverLarge.
 func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
@@ -496,8 +486,7 @@ func (ws *watchStream) sendMsg(m any) error {
 	return err
 }
 
-// startTicker starts the periodic progress notifications. As in etcd, each stream has a slightly different
-// interval, so that streams that start together drift apart.
+// startTicker starts the periodic progress notifications. As in etcd, jitter makes streams drift apart.
 func (ws *watchStream) startTicker() {
 	if ws.ticker != nil {
 		return
@@ -508,8 +497,7 @@ func (ws *watchStream) startTicker() {
 	ws.ticks = ws.ticker.C()
 }
 
-// tick sends the periodic progress notifications. A watch gets a notification if it had no events during the last
-// interval and has caught up.
+// tick sends a progress notification to each quiet watch that has caught up.
 func (ws *watchStream) tick() error {
 	for w := range ws.progressWatches {
 		if w.quiet {

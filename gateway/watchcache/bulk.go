@@ -13,17 +13,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// One revision may delete any number of keys. Such a bulk delete is published as key ranges, without events. Its events
-// are read from the store only if a watcher wants them, and other watchers are not delayed:
+// A bulk delete is published as key ranges. Its events are read from the store only if a watcher wants them, and other
+// watchers are not delayed:
 //
-//  1. If there are watchers, PublishBulk pins a view of the revision's changes, so that compaction cannot remove them.
-//     The revision gets its own [segment] of the window.
-//  2. The hub deliberately makes the watchers of the deleted ranges fall behind, and loads the events in the
-//     background. If no watcher is affected, it releases the view instead.
-//  3. The affected watchers catch up from the window. At the bulk delete they wait for its events, while their streams
-//     serve other watchers. The affected watchers share the events until the revision leaves the window.
-//  4. If the events exceed Config.MaxRevisionBytes, they are not kept. Each watcher then reads its own events from the
-//     store (large_revision.go).
+//  1. PublishBulk pins a view of the revision, so that compaction cannot remove it. The revision gets its own
+//     [segment].
+//  2. The hub makes the affected watchers fall behind, and loads the events in the background.
+//  3. These watchers catch up from the window, where they share the loaded events.
+//
+// If the events exceed Config.MaxRevisionBytes, each watcher reads them from the store instead (large_revision.go).
 
 // view is a pinned read view of one revision's changes; see Source.ChangesAt.
 type view struct {
@@ -49,14 +47,12 @@ type bulk struct {
 	err    error
 	// large is set if the revision's events are too large to keep in memory.
 	large bool
-	// touched is true if the deleted keys overlapped a watched key range. The hub must then load the revision's events.
-	// Hub.mu guards this field.
+	// touched is set if the deleted keys overlapped a watched range. Hub.mu guards it.
 	touched bool
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view keeps the revision's events readable in the store. The view is released once the events are loaded, or
-	// if no watcher needs them.
+	// view keeps the revision's events readable until they are loaded.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
@@ -77,8 +73,8 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a revision that deletes many keys at once. The caller passes no events for these
-// keys, only the key ranges that cover them. The hub reads the delete events from the [Source] if a watcher needs them.
+// PublishBulk is like Publish, for a bulk delete. Instead of events for the deleted keys, the caller passes ranges that
+// cover them.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
@@ -104,8 +100,7 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// detachWatchersLocked stops live delivery to the watchers of the keys that b deletes. The hub has not loaded b's
-// events, so these watchers must catch up by themselves.
+// detachWatchersLocked makes the watchers of b's keys fall behind, because b's events are not loaded yet.
 func (h *Hub) detachWatchersLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -125,8 +120,8 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the pending bulk deletes whose revisions the hub has reached. It loads the events of each bulk
-// delete that affects a watcher, and releases the read views of the other bulk deletes.
+// resolveBulks handles the bulk deletes that the hub has reached. It loads those that affect a watcher, and releases
+// the rest.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return
@@ -242,8 +237,7 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns seg's bulk delete if the caller has yet to read it, or else nil. batches holds the caller's unread
-// batches of seg.
+// bulkOf returns seg's bulk delete, or nil if it is not among the caller's unread batches.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	// Read seg.bulk only if the caller has seen a published batch of seg. Otherwise the read could race with
 	// window.publish.
@@ -253,8 +247,7 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk adds a bulk delete's events to the watcher's next delivery. It returns false if the events cannot be added
-// now: the delivery is full, the events are still being loaded, or they are so large that they need [Stream.ReadLarge].
+// readBulk adds a bulk delete's events to w's next delivery. It returns false if they are not loaded yet or do not fit.
 func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	switch {
 	case s.fullAt(b.revision, 0):

@@ -13,8 +13,7 @@ import (
 // reached, or the compacted revision if a compaction has ended the watch.
 func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted int64, err error) {
 	h := s.hub
-	// As in etcd, refuse a new watch that starts below the compacted revision, even if h.window still has its events. A
-	// watch that is already running may continue.
+	// As in etcd, refuse a new watch below the compacted revision, even if the window still has its events.
 	if !w.started {
 		if compacted = h.source.Compacted(); w.next < compacted {
 			s.Remove(w)
@@ -49,11 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if w wants PrevKv, and an event that was just read has lost its previous
-// value to a compaction. Otherwise it returns 0.
-//
-// After such a loss, the caller must end the watch as compacted. etcd does the same with a watch that has fallen behind
-// a compaction.
+// lostPrevious returns the compacted revision if a compaction has removed a PrevKv that w wants for s.events, or else
+// 0. The caller must end such a watch as compacted, as etcd would.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -65,8 +61,7 @@ func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	return 0
 }
 
-// handleReadError decides whether a failed read ends only watcher w, or the whole stream. If w's next revision has been
-// compacted, it removes w and returns the compacted revision. Otherwise it returns err, which ends the stream.
+// handleReadError ends only w if its next revision is compacted. Otherwise it returns err, which ends the stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -76,8 +71,8 @@ func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (re
 	return 0, 0, err
 }
 
-// finishStep ends a catch-up step, and returns the revision up to which w has received all events. If w has caught up,
-// it joins the live watchers of its key range (see [span]). Otherwise it is queued for another step.
+// finishStep makes w live if it has caught up, or else queues it for another step. It returns the revision that w has
+// reached.
 func (s *Stream) finishStep(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {
@@ -95,11 +90,9 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the current chunk is too full to take an event of the given revision.
-// prevRevision is the revision of the previous event.
+// fullAt reports whether the chunk is too full for an event at revision that follows one at prevRevision.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// A chunk may exceed its limits, because a revision is never split. The chunk counts as full only between two
-	// revisions.
+	// Never split a revision, even if the chunk exceeds its limits.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
 }
 
@@ -116,8 +109,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which it pays to sort each [segment] of the hub's window by
-// key. Each watcher can then look up its keys instead of scanning all events of the segment.
+// minLaggingForSort is the number of lagging watchers at which it pays to sort a [segment] by key instead of scanning
+// it.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
@@ -183,8 +176,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	}
 }
 
-// readBuffer reads w's next events from its resource's [eventBuffer] into the next delivery, and reports whether it
-// could. This works if w watches only one resource, and the buffer can still supply w's next revision.
+// readBuffer reads w's next events from its resource's [eventBuffer], and reports whether it could.
 func (s *Stream) readBuffer(w *Watcher) bool {
 	h := s.hub
 	r := h.resources.ofWatch(w)

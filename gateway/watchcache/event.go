@@ -26,11 +26,10 @@ type Event struct {
 
 	// prev is the key's previous version, if known. It is cleared once wireWithPrev holds that version in encoded form.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// wireWithPrev caches the encoding of the event with its PrevKv. If the key did not exist before the
-	// event, wireWithPrev points to Event.wire.
+	// wireWithPrev caches the encoded event with its PrevKv, if any.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the number of bytes that this event counts toward the memory limit for previous values (see
-	// [attachments]). It covers both the event and its previous value. attachments.mu guards it.
+	// attached is the number of bytes charged to [attachments] for this event and its previous value. attachments.mu
+	// guards it.
 	attached int64
 }
 
@@ -43,8 +42,7 @@ type plainEvent struct {
 // noPrevious is a sentinel that means that an event has no previous value.
 var noPrevious = &mvccpb.KeyValue{}
 
-// newEvent encodes an event, once for all watchers. It copies the key and the value, so that the event does
-// not pin the log entry that contains them.
+// newEvent encodes an event. It copies the key and value, so that the event does not pin its log entry.
 func newEvent(ev *mvccpb.Event) *Event {
 	encoded, kv := pbencode.Event(ev)
 	e := &Event{
@@ -74,9 +72,7 @@ const previousLocks = 64
 // WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
 // compacted. WithPrevious may read from the store.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
-	// As in etcd, leave out PrevKv if the previous revision is compacted.
-	//
-	// NB: do so even if the value is still cached. The answer must not depend on the state of the cache.
+	// As in etcd, omit a compacted PrevKv. NB: do so even if it is cached, or the answer would depend on the cache.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}
@@ -85,8 +81,7 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	}
 	prev := e.prev.Load()
 	if prev == nil {
-		// The lock ensures that only the first watcher of e reads the key's previous version from the store. The others
-		// reuse the result.
+		// Only the first watcher of e reads the store. The others reuse its result.
 		mu := &h.previousMu[e.revision%previousLocks]
 		mu.Lock()
 		defer mu.Unlock()

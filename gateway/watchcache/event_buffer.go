@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// eventBuffer holds the recent events of one resource, in order. The [window] is shared by all resources, so a busy
-// resource can push the events of a quiet one out of the window. The quiet resource's buffer then still has them.
+// eventBuffer holds the recent events of one resource, in order. It keeps them even if a busier resource pushes them
+// out of the shared [window].
 type eventBuffer struct {
 	maxEvents int
 	// total points to resources.bytes, the memory counter of the whole cache. The buffer adds its own size to it.
@@ -15,8 +15,7 @@ type eventBuffer struct {
 	// bufferTotal points to a shared counter: the size of all buffers.
 	bufferTotal *atomic.Int64
 
-	// mu guards the fields below. The atomic fields may be read without it. No other lock is taken while mu is held,
-	// and it is held only briefly.
+	// mu guards the fields below, but the atomics may be read without it. No other lock is taken while it is held.
 	mu sync.Mutex
 	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.first.
 	events []*Event

@@ -21,15 +21,13 @@ type Source interface {
 	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
 	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
-	// consistent view and have no PrevKv. fn may keep them.
-	//
-	// Changes returns fn's first error. It also fails if the first requested revision is below the compacted revision.
+	// consistent view and have no PrevKv. fn may keep them. Changes fails if fn does, or if from is compacted.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. Call each() to iterate
-	// over the changes, and done() to release the view. The events are as described for Source.Changes.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. each() iterates like
+	// Changes, and done() releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -40,30 +38,23 @@ type Config struct {
 	// WindowBytes and WindowEvents limit the window of recent events. The defaults are 64 MiB and 100,000. A small
 	// store gets a smaller window; see recentLimit.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions limits how many past revisions Start reads into the window. Preloading fills at most an eighth
-	// of WindowBytes. The default is 10,000; a negative value disables preloading.
+	// PreloadRevisions limits how many past revisions Start reads into the window. The default is 10,000; a negative
+	// value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the cache of recently written versions, which supplies PrevKv. The default is 16 MiB. A
-	// small store gets a smaller cache; see recentLimit.
-	//
-	// Most of the cached versions share their memory with the window of recent events.
+	// PreviousBytes limits the cache that supplies PrevKv, which shares most of its memory with the window. The default
+	// is 16 MiB. A small store gets less; see recentLimit.
 	PreviousBytes int
-	// Resources, if set, maps each key to its Kubernetes resource. The hub keeps the recent events of each resource in
-	// an [eventBuffer]. It also caches the objects of resources that are listed repeatedly.
+	// Resources, if set, maps keys to Kubernetes resources, so that the hub can cache each one's events and objects.
 	Resources Resources
-	// BufferEvents limits the number of events in each resource's [eventBuffer]. The default is 10,000. A negative
-	// value disables these buffers and the caching of objects, except for the resources in BufferSizes.
+	// BufferEvents limits the events in each resource's [eventBuffer]. The default is 10,000. A negative value disables
+	// the buffers and the caching of objects.
 	BufferEvents int
 	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
 	BufferSizes map[string]int
-	// MaxBytes limits the total size of the resources' event buffers, the cached objects, and the previous values
-	// (PrevKv) attached to events. Previous values take at most a quarter of MaxBytes. The default is 256 MiB.
-	//
-	// Events and previous values also have limits that grow with the store's size (see recentLimit), so that a small
-	// store needs little memory.
+	// MaxBytes limits the total size of event buffers, cached objects and attached PrevKvs. PrevKvs take at most a
+	// quarter. The default is 256 MiB. See also recentLimit.
 	MaxBytes int64
-	// MaxPendingEvents limits the events that are buffered for each watched key or range (see [span]). If one revision
-	// has more events than that, watchers read it from the hub's window of recent events instead. The default is 1024.
+	// MaxPendingEvents limits the events that each [span] buffers. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -71,16 +62,14 @@ type Config struct {
 	MaxWatchKeyBytes int64
 	// MaxStoreReads limits how many streams may read events from the store at once. The default is 4.
 	MaxStoreReads int
-	// ChunkEvents and ChunkBytes limit a chunk: the events that one call of Stream.Next returns. A revision
-	// is never split, even if it exceeds these limits. The defaults are 1000 and 1 MiB.
+	// ChunkEvents and ChunkBytes limit the chunk that Stream.Next returns, but a revision is never split. The defaults
+	// are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits the work that a watcher does in one step while it catches up. A step reads at most this
-	// many revisions from the store, or scans roughly this many events in the window. The default is 10,000.
+	// ChunkRevisions limits a catch-up step to this many revisions from the store, or about as many events from the
+	// window. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes limits the size of a revision whose events are loaded from the store all at once.
-	// Stream.ReadLarge delivers a revision with more bytes in parts. The default is 16 MiB.
-	//
-	// The hub does not know the size of previous values. The caller of Hub.WithPrevious applies the limit to them.
+	// MaxRevisionBytes is the size above which a revision is read in parts, with Stream.ReadLarge. The default is 16
+	// MiB. The caller of Hub.WithPrevious must apply the limit to previous values itself.
 	MaxRevisionBytes int
 }
 
@@ -120,8 +109,7 @@ var (
 	ErrTooManyWatchers = errors.New("watchcache: too many watchers")
 )
 
-// eventsPerPass limits how many events the hub distributes while it holds Hub.mu. A pass can exceed the limit, because
-// it never splits the events of one Publish.
+// eventsPerPass is a soft limit on the events that the hub distributes while it holds Hub.mu.
 const eventsPerPass = 512
 
 // Hub delivers events to watchers. Publish may be called before Start; watchers may be added only after Start.
@@ -134,8 +122,8 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fanned is the revision up to which events have been fanned out. This means that every watcher with new events up
-	// to this revision has been added to its stream's inbox; see invariant 4 in doc.go. Changing fanned requires mu.
+	// fanned is the revision up to which every watcher with new events has been put in its stream's inbox (invariant 4
+	// in doc.go). Writers hold mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -148,8 +136,7 @@ type Hub struct {
 	reads chan struct{}
 	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
-	// previousMu keeps several watchers from reading the same previous value from the store at once. The mutexes are
-	// striped by the event's revision.
+	// previousMu prevents duplicate reads of a previous value. It is striped by revision.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
@@ -166,24 +153,22 @@ type Hub struct {
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. While mu is held, the locks of the spans, of the window and of Hub.attachments may be
-	// taken. The hub releases mu before waking streams.
+	// mu guards the fields below. It is taken before the locks of spans, the window and attachments. The hub releases
+	// it before waking streams.
 	mu sync.Mutex
 	// pos is the hub's read position in the window: the next batch to distribute to the spans.
 	pos position
 	// appended is the last revision that the hub has distributed from the window to the spans' logs.
 	appended int64
 	index    index
-	// wakePending is true while the hub has distributed events, but has yet to wake their watchers. The revision
-	// Hub.fanned must not rise meanwhile, because streams report that revision as progress, and would skip these events
-	// (invariant 4 in doc.go).
+	// wakePending is set between distributing events and waking their watchers. fanned must not rise meanwhile, or
+	// streams would report progress past these events.
 	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] is a queue of the spans whose event logs dropOldLocked trims. Every [span] that holds events is in
-	// the queue exactly once.
+	// logs[logsAt:] is the queue for dropOldLocked. Every [span] that holds events is in it exactly once.
 	logs   []*span
 	logsAt int
 
@@ -193,8 +178,7 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting maps a stream to the revision that it waits for. The hub wakes the stream once it has fanned out all
-	// events up to that revision (see Hub.fanned).
+	// waiting maps a stream to the value of fanned at which to wake it.
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -233,9 +217,8 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish passes events to the hub, and reports that the store has reached revision. It never waits for
-// watchers. The events must be in revision order, and must make up whole revisions. The slice may be empty.
-// The caller must not modify the events afterwards.
+// Publish passes events, if any, to the hub, and reports that the store has reached revision. It never waits for
+// watchers. The events must be whole revisions, in order, and must not be modified afterwards.
 //
 // REQUIRES: the changes can already be read from the Source.
 // REQUIRES: Publish is called after every increase of Source.Closed.
@@ -250,18 +233,17 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Without watchers, wake the hub only when the window gets a new [segment]. The hub must still move its read
-	// position, which would otherwise keep all old segments of the window in memory.
+	// Wake the hub for each new segment even without watchers, or its read position would pin old segments.
 	//
-	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
-	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
+	// NB: a concurrent Stream.Add cannot miss this batch, because it increments h.watchers before it reads the
+	// revision.
 	if addedSegment || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
 }
 
-// Restored notifies the hub that the store has jumped to revision, for example after a snapshot. The skipped events are
-// never published, so watchers read them from the store.
+// Restored tells the hub that the store has jumped to revision, for example after a snapshot. Watchers read the skipped
+// events from the store.
 func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))
@@ -283,9 +265,8 @@ func (h *Hub) Start(source Source, revision int64) {
 	go h.run()
 }
 
-// preload loads the store's latest events into the window, filling at most an eighth of it. Without preloading,
-// all watchers that reconnect after a restart would read from the store. If preload fails, the window is
-// unchanged.
+// preload tries to fill up to an eighth of the window with the latest events, so that watchers that reconnect after a
+// restart need not read the store.
 func (h *Hub) preload() {
 	to := h.window.start.Load()
 	from := max(to-h.cfg.PreloadRevisions+1, h.source.Compacted(), 1)
@@ -295,8 +276,7 @@ func (h *Hub) preload() {
 	const few = 16
 	budget := int(h.window.maxBytes / 8)
 	var revisions []batch
-	// The sizes of the events are not known in advance. Read backwards a few revisions at a time, to avoid reading far
-	// more bytes than preload can keep.
+	// Event sizes are unknown, so read backwards in small steps to stay near the budget.
 	last, size := to, 0
 	for step := int64(few); last >= from && size < budget; {
 		first := max(last-step+1, from)
@@ -442,8 +422,8 @@ func (h *Hub) skipToTailLocked() {
 	}
 }
 
-// pass appends the next events to the log of each watched key range (see [span]), and wakes the watchers of those
-// ranges. It reports whether more events are waiting. It runs on the hub's goroutine.
+// pass distributes the next events and wakes their watchers. It reports whether more events are waiting. It runs on the
+// hub's goroutine.
 func (h *Hub) pass() (more bool) {
 	h.recent.update(h.source.Bytes())
 	more = h.advance()
@@ -452,8 +432,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance distributes up to about eventsPerPass new events to the spans, and reports whether more are waiting. In
-// either case, the caller must call wakeStreams afterwards.
+// advance distributes new events to the spans, and reports whether more are waiting. The caller must always call
+// wakeStreams afterwards.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -470,8 +450,7 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams wakes the watchers for which [Hub.advance] has found new events. It then raises Hub.fanned, which lets
-// streams report these revisions as progress.
+// wakeStreams wakes the watchers for which [Hub.advance] found events, and then raises Hub.fanned.
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -484,8 +463,7 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// h.appended may have risen since the call of [Hub.advance], if [Hub.join] skipped events while nothing was
-	// watched. No watcher needs a wake-up for those events, so h.fanned can include them.
+	// [Hub.join] may have raised h.appended since [Hub.advance], but only past events that nobody watched.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -494,13 +472,10 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the number of watchers that the hub must wake at once before it calls the OnFanOut callbacks. These
-// callbacks let streams combine their responses into fewer socket writes. With only a few watchers, combining does not
-// pay off.
+// minFanOut is the number of simultaneous wake-ups at which it pays to combine the streams' socket writes.
 const minFanOut = 8
 
-// announce calls the [Stream.OnFanOut] callbacks for the watchers that the hub is about to wake (h.wakeUps). It does
-// nothing if there are fewer than minFanOut such watchers.
+// announce calls the [Stream.OnFanOut] callbacks of the watchers that are about to be woken.
 func (h *Hub) announce() {
 	n := 0
 	for _, c := range h.wakeUps {
@@ -518,8 +493,7 @@ func (h *Hub) announce() {
 	}
 }
 
-// appendLocked reads new events from the window, and appends each to the log of every [span] (watched key or range)
-// that contains its key. It stops after about eventsPerPass events.
+// appendLocked appends the window's next events to the logs of the matching spans.
 func (h *Hub) appendLocked() {
 	remember := h.previousWanted > 0
 	for n := 0; n < eventsPerPass; {
@@ -527,8 +501,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// A bulk delete can end live delivery to a span, so the events collected so far must first reach the
-				// spans' logs. They are appended only after this loop, so leave the bulk delete to the next call.
+				// A bulk delete can end a span, so flush the collected events first. The next call handles the delete.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -568,13 +541,12 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim the event logs of more spans than this call has added to the queue h.logs, so that the trimming keeps up.
+	// Trim more spans than were just queued, so that trimming keeps up.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked trims the event logs of up to n spans, round-robin. It drops the events that are no longer in h.window,
-// the hub's buffer of recent events.
+// dropOldLocked visits up to n spans, round-robin, and drops their events that have left the window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -592,8 +564,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked is called when the [window] has dropped events before the hub could read them. It stops the live
-// delivery of events to all watchers, by ending every [span]. The watchers must then catch up by themselves.
+// overrunLocked ends every [span], because the window has dropped events that the hub had not read. The watchers must
+// catch up by themselves.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
@@ -610,8 +582,8 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Keep skipToTailLocked from raising h.fanned. The idle watchers of the ended spans are not woken yet, so they
-	// still look up to date. If h.fanned rose, their streams would report progress past the dropped events.
+	// Keep h.fanned from rising until the watchers are woken, or their streams would report progress past the dropped
+	// events.
 	h.wakePending = true
 	h.skipToTailLocked()
 }
@@ -638,8 +610,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision wakes s once Hub.fanned reaches revision, so that s can report that revision as progress. The hub
-// remembers only the lowest revision for each stream, so s must ask again if it is woken for a lower revision.
+// wakeAtRevision wakes s once Hub.fanned reaches revision. Only a stream's lowest revision is remembered, so s must ask
+// again after an earlier wake-up.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
@@ -669,8 +641,7 @@ func (h *Hub) wakeWaiting(fanned int64) {
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-// join subscribes w to new events on its keys. It returns false if w is still behind, that is, if the hub has already
-// processed revisions that w needs.
+// join subscribes w to new events on its keys. It returns false if w is still behind.
 func (h *Hub) join(w *Watcher) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -719,8 +690,7 @@ func (h *Hub) leaveLocked(w *Watcher) {
 	}
 }
 
-// countPrevious adds delta to the number of watchers that want PrevKv. The hub remembers previous values
-// only while that number is positive.
+// countPrevious adds delta to the number of watchers that want PrevKv.
 func (h *Hub) countPrevious(delta int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

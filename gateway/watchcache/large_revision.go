@@ -8,17 +8,17 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A revision may be too large for memory: deleting ten million keys produces several gigabytes of events.
-// The watcher then gets a Delivery without events, and reads the events from the store in chunks.
+// A revision may be too large for memory: deleting ten million keys produces gigabytes of events. The watcher then gets
+// a Delivery without events, and reads them from the store in chunks.
 //
-// A revision may also be large only with its previous values: the event of a delete has no value. The hub delivers such
-// a revision as usual. The caller notices the size while it encodes the events, and then uses [Delivery.AsLarge].
+// If only its previous values make a revision large, the hub delivers it as usual. The caller must notice, and use
+// [Delivery.AsLarge].
 
 // MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.
 func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
 
-// AsLarge returns a large delivery of the revision whose first event is d.Events[first]. It is valid as long as d.
-// [Stream.ReadLarge] takes its events from d, not from the store. So a compaction can remove only previous values.
+// AsLarge returns a large delivery of the revision that starts at d.Events[first]. The result shares d's events, and is
+// valid as long as d.
 func (d *Delivery) AsLarge(first int) *Delivery {
 	revision, end := d.Events[first].revision, first+1
 	for end < len(d.Events) && d.Events[end].revision == revision {
@@ -27,8 +27,7 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 	return &Delivery{Watcher: d.Watcher, Events: d.Events[first:end], Large: true, Revision: revision}
 }
 
-// fillLargeDelivery fills d for a revision whose events do not fit in memory (w.large). It sets d.Large instead of
-// adding the events. The caller of Next must fetch the events with [Stream.ReadLarge].
+// fillLargeDelivery makes d a large delivery, without events, of revision w.large.
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
@@ -36,11 +35,10 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	s.nextWork = append(s.nextWork, w)
 }
 
-// ReadLarge reads a revision that is too large for memory (d.Large is set). It calls fn with the events, in order and
-// in chunks. fn may keep the events but not the slice. If fn returns an error, ReadLarge stops and returns that error.
+// ReadLarge calls fn with the events of a large delivery, in order and in chunks, and returns fn's first error. fn may
+// keep the events but not the slice.
 //
-// If d has no Events and a compaction has removed d.Revision, ReadLarge removes the watcher and returns the revision of
-// that compaction.
+// If a compaction has removed the events, ReadLarge removes the watcher and returns the compacted revision.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
 		if len(d.Events) == 0 { // Otherwise finishDelivery counts the events.
@@ -50,8 +48,7 @@ func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 	})
 }
 
-// PeekLarge reads a revision that is too large for memory, like [Stream.ReadLarge], but leaves the metric of sent
-// events unchanged. Use it to measure a response before sending it.
+// PeekLarge is like [Stream.ReadLarge], but does not count the events as sent. Use it to measure a response.
 func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	if len(d.Events) > 0 {

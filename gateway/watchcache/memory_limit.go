@@ -2,18 +2,14 @@ package watchcache
 
 import "sync/atomic"
 
-// The memory for recent events is limited to a fraction of the store's size, so that a small store needs little memory.
-// Older events are read from the store.
+// Recent events may take only a fraction of the store's size, so that a small store needs little memory.
 const (
 	recentShare    = 32
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that scales with the store's size. It applies separately to each of these caches:
-//   - the recent events of all keys ([window])
-//   - the recent events of each resource, summed over all resources ([eventBuffer])
-//   - the current values of recently changed keys, which become the PrevKv of future events ([previousValues])
-//   - the PrevKv of past events ([attachments])
+// recentLimit is a memory limit that scales with the store's size. It applies separately to the [window],
+// [previousValues], [attachments], and the sum of all event buffers.
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.
