@@ -34,11 +34,8 @@ type Version struct {
 	Tombstone bool
 }
 
-// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for Pebble to flush the memtables, so
-// that a long-lived view keeps none of them in memory.
-//
-// compactedRev must return the current compacted revision. To miss no concurrent compaction, NewView calls compactedRev
-// after opening the view.
+// NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for Pebble to flush the memtables.
+// compactedRev must return the current compacted revision.
 //
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
@@ -57,8 +54,8 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 	return v, nil
 }
 
-// wholeIters returns one iterator per store, covering all of that store's rows. All the iterators see the same state of
-// the database. wholeIters first completes the pending bulk deletes up to revision rev.
+// wholeIters finishes the bulk deletes up to rev, and returns an iterator over each store's rows. All the iterators see
+// the same state.
 func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
@@ -76,8 +73,7 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// The iterators must see every deletion as a tombstone. But a raft snapshot has just replaced a store's rows,
-		// and may have brought back bulk deletes whose tombstones are not written yet. Start over.
+		// A raft snapshot may have brought back pending bulk deletes. Start over.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -103,10 +99,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// The view must not claim to have versions that Scrub has deleted.
-		//
-		// NB: get the compacted and scrubbed revisions only after opening the view. Otherwise a scrub just before the
-		// opening would go unnoticed.
+		// NB: read these revisions only after opening the view, or a scrub just before it would go unnoticed.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -140,8 +133,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns the position up to which the core group has applied its raft log. Core may be behind or ahead of the
-// view's Revision.
+// Applied returns core's applied position, which may be behind or ahead of v.Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.
@@ -149,8 +141,7 @@ func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
 }
 
-// set decodes a stored version into v. The record rec holds the encoded metadata and value, and is empty for a
-// tombstone.
+// set decodes a stored version into v. rec is empty for a tombstone.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {
@@ -165,8 +156,7 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, key by key. Each key's versions come from newest to oldest, and isNewest
-// marks the first of them. VersionsByKey is faster than Versions.
+// VersionsByKey calls fn for every version, by key and then newest first. It is faster than Versions.
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest bool) error) error {
 	w := &v.walk
 	var row Version
@@ -210,8 +200,7 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 	return nil
 }
 
-// Leases calls fn for every lease, in ID order. A lease has no revision, so fn may see lease changes that were made
-// after v.Revision.
+// Leases calls fn for every lease, in ID order. Leases have no revisions, so fn may see changes made after v.Revision.
 func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
 	return v.each(tableLease, func(key, row []byte) error {
 		ttl, remaining, err := splitLease(row)

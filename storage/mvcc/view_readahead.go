@@ -10,13 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A View returns versions in revision order, but their data ('k' rows) is stored in key order. Reading the rows one by
-// one would decompress a block for nearly every row. So a [batcher] takes many entries from the revision index at once,
-// and reads their rows in key order.
+// A View returns versions in revision order, but they are stored in key order. To avoid decompressing a block for each
+// one, a [batcher] reads many at once, in key order.
 
 const (
-	// maxBatchBytes limits the total size of the keys and rows in a batch; a single row may exceed it. Two
-	// batches are in memory at a time: one is filled while the other is consumed.
+	// maxBatchBytes limits the size of a batch, unless it has only one row. Two batches are in memory at a time.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
 	// firstBatchRows is the target number of rows in the first batch. Later batches adapt to the size of the rows.
@@ -35,13 +33,11 @@ type batchRow struct {
 	rev Revision
 	// store is an index into walk.stores.
 	store int
-	// key, rec and end are offsets into rowBatch.data. The key is data[key:rec]. The version's encoded metadata and
-	// value (its 'k' row) are data[rec:end].
+	// In rowBatch.data, the key is at [key:rec] and the encoded version at [rec:end].
 	key, rec, end int
 }
 
-// batcher reads revisions in batches from a [walk], an iterator over the revision indexes. It is not safe for
-// concurrent use.
+// batcher reads the versions of a [walk] in batches. It is not safe for concurrent use.
 type batcher struct {
 	w *walk
 	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.
@@ -98,8 +94,7 @@ func (bt *batcher) refill() error {
 	return nil
 }
 
-// fetch reads the key and the stored version (the 'k' row, see doc.go) of each given revision into b. It returns false
-// if the data does not fit in b.
+// fetch reads the given rows into b, and reports whether they fit.
 func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }
@@ -141,8 +136,7 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row uses the iterator to read the stored version of key at revision at.rev. The result is valid until the iterator
-// moves.
+// row returns the encoded version of key at at.rev. The result is valid until the iterator moves.
 func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)
 	if !data.SeekGE(bt.seek) || string(data.Key()) != string(bt.seek) {
@@ -173,8 +167,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 	return nil
 }
 
-// eachVersion calls fn for each version that w visits. While fn processes one batch of versions, another
-// goroutine reads the next batch.
+// eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 	caller := ctx // Keep the parent context, because it may report a cancellation before its child does.
 	ctx, cancel := context.WithCancel(ctx)

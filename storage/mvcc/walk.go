@@ -16,8 +16,7 @@ import (
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
-	// cur is the store that holds the walk's current change. It is nil before the first call to [walk.next], and at the
-	// end of the walk.
+	// cur is the store that holds the current change. It is nil at the start and at the end of the walk.
 	cur *storeWalk
 	rev Revision
 	// key is the user key that was changed at revision rev. It is valid until the walk advances.
@@ -42,17 +41,15 @@ type storeWalk struct {
 	number int
 	// bulk holds the BulkDeletes that are pending in the view.
 	bulk bulkDeletes
-	// keys is set if this storeWalk yields the unwritten tombstones of a [BulkDelete]. They are not in the revision
-	// index yet, so keys takes the place of storeWalk.revs.
+	// keys, if set, takes the place of revs. It yields the unwritten tombstones of a [BulkDelete].
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. span limits only the unwritten
-// tombstones of a pending [BulkDelete]: the walk skips those outside span.
+// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. span filters only the unwritten
+// tombstones of bulk deletes.
 //
-// A compaction may already have removed some of the changes. So after newWalk returns, the caller must check that no
-// store is compacted beyond the start of [from, to].
+// After newWalk returns, the caller must check that these revisions are not compacted.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
 	w := &walk{ctx: ctx, stores: make([]storeWalk, 0, len(stores))}
 	for _, s := range stores {
@@ -75,8 +72,7 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk adds the pending deletions of w.stores[i] to the walk. It includes only keys in span and revisions in
-// [from, to]. A deletion is pending if a [BulkDelete] has been applied but has not written the key's tombstone yet.
+// addBulk adds the unwritten tombstones of w.stores[i] to the walk, for keys in span and revisions in [from, to].
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -96,10 +92,7 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// Add the tombstones that the bulk delete has not written yet.
-		//
-		// NB: their sub-revisions are provisional, and only their order is reliable. They are too low if the walk skips
-		// deleted keys that sort before span.
+		// NB: only the order of these sub-revisions is reliable. They do not count the skipped keys before span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -196,8 +189,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the version that the current change wrote, in encoded form. The result is empty for a deletion, and is
-// valid until the next method call on the walk.
+// record returns the encoded version of the current change, which is empty for a deletion. The result is valid until
+// the next call on w.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil

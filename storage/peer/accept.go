@@ -41,9 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Both ends close a silent connection, but this end, the accepting one, waits twice as long. So a caller that
-		// was only paused can still receive its answers. Recovery is no slower, because a new connection replaces the
-		// dead one at once.
+		// Tolerate silence twice as long as the dialing side, so that a paused caller can still get its answers.
+		// Recovery is no slower, because a new connection replaces a dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -112,8 +111,7 @@ func (sc *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			// Pass the constant errHandshake, because refusals.allow detects repeats by comparing error texts. The text
-			// of err contains times and ports, and would rarely repeat.
+			// Throttle by errHandshake, because the text of err contains times and ports and would rarely repeat.
 			if skipped, ok := sc.t.refusals.allow(sc.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				sc.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
@@ -149,8 +147,7 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads a stream's handshake message, and reports whether the sender may connect. If not, admit replies with a
-// refusal. It returns an error if the stream breaks or the handshake message is malformed.
+// admit reads a stream's handshake, and reports whether the sender may connect. If not, it sends a refusal.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	greeted := make(chan struct{})
 	timer := t.clock.NewTimer(t.cfg.Dial.Timeout)
@@ -196,8 +193,7 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves a peer. Usually the peer dialed it. If the peer cannot reach this
-// member, this member dials the connection at the peer's request (see callback.go).
+// inbound is a connection on which this member serves a peer. Either side may have dialed it (see callback.go).
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
@@ -234,13 +230,11 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 			member: from,
 			stream: st,
 			cut: func() {
-				// Close the connection before canceling the handlers. Otherwise a handler's cancellation error could be
-				// sent to the caller as the answer to its call.
+				// Close the connection first, or a canceled handler's error could reach the caller as its answer.
 				_ = raw.Close()
 				cancel()
 			},
-			// The other member has at most 1<<slotBits calls waiting for an answer, and a refusal is an answer too.
-			// Make room in the send queue for twice that many.
+			// The other member has at most 1<<slotBits calls pending. Make room for twice as many answers.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -272,8 +266,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	return err
 }
 
-// registerInbound makes conn the current connection from conn.member. If that member has an older connection,
-// registerInbound aborts that connection and waits for it to end. It returns false if the Transport is closed.
+// registerInbound makes conn the member's current connection. It cuts any older one and waits for it to end. It returns
+// false if the Transport is closed.
 func (t *Transport) registerInbound(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]
@@ -389,7 +383,7 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
-		// pushAll has already failed to queue the answer at i == 0. A later answer may still fit in the send queue.
+		// pushAll has already tried the first answer. A later one may still fit.
 		if i > 0 && s.out.push(r, false) == nil {
 			continue
 		}
@@ -412,8 +406,7 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken is called by the connection's writer goroutine with each batch of records that it dequeues. The calls
-// answered in that batch no longer count against Config.MaxCalls.
+// repliesTaken stops counting calls against Config.MaxCalls once the writer has dequeued their answers.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -448,8 +441,7 @@ type limitedConn struct {
 	slot *entrance.Slot
 }
 
-// SetDeadline sets the deadline, and marks the connection as established if t is zero. gRPC sets a deadline for the
-// handshake, and clears it when the handshake is done.
+// SetDeadline also marks the connection as established when gRPC clears the deadline, at the end of the handshake.
 func (c *limitedConn) SetDeadline(t time.Time) error {
 	if t.IsZero() {
 		c.slot.MarkEstablished()

@@ -41,8 +41,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}
 	defer l.close()
-	// Ping before sending the request, so that a failure to connect can be reported as ErrNotSent. Once the request may
-	// have been sent, a failure must be reported as ErrUnknown.
+	// Connect first, so that a failure to connect is ErrNotSent rather than ErrUnknown.
 	if err := d.waitConnected(ctx, l); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, err)
 	}

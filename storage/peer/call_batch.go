@@ -7,10 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// This file lets members make and handle calls in batches. Members make many concurrent calls, and a goroutine per call
-// would double the cost.
-//
-// The calling side uses CallAsync. The receiving side uses Config.HandleBatch and Answers. On the wire, batched calls
+// This file makes and handles calls in batches, because a goroutine per call would double the cost. On the wire, they
 // are ordinary calls.
 
 // AsyncCall is a call that does not block its caller. See [Transport.CallAsync].
@@ -107,10 +104,7 @@ func (c *Incoming) Method() byte { return c.method }
 // Payload returns the call's payload, which the handler owns.
 func (c *Incoming) Payload() []byte { return c.payload }
 
-// Serve passes c on to the ordinary handler, Handler.Call, which runs on a worker goroutine. Config.HandleBatch uses
-// Serve for the calls that it does not answer itself.
-//
-// REQUIRES: the call has not been answered yet.
+// Serve passes c to Handler.Call on a worker goroutine. REQUIRES: c has not been answered.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
 // Answers batches the answers to calls from Config.HandleBatch. It is not safe for concurrent use.
@@ -165,8 +159,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// stdContext returns a standard library context that is canceled together with x. Derive other contexts from it, not
-// from x: package context would start a goroutine for each child of x.
+// stdContext returns a standard context that is canceled with x. Derive contexts from it, because each child of x would
+// need a goroutine.
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -11,14 +11,11 @@ import (
 	"time"
 )
 
-// Sometimes member A cannot dial member B, although B can dial A. In that case A asks B to call back, and B
-// opens a new connection to A. Both members then use the connection as if A had dialed it.
-//
-// Dialing can fail in one direction because of a firewall, NAT, or a name that does not resolve yet. It can also fail
-// because A's certificate does not list A's source address.
+// Sometimes member A cannot dial member B, although B can dial A. The cause may be a firewall, NAT, DNS, or a
+// certificate that lacks A's source address. A then asks B to call back, and both use the new connection as if A had
+// dialed it.
 
-// callbackURL is the placeholder URL of a connection that the other member has dialed at this member's request. It
-// appears in log messages, for example.
+// callbackURL is the placeholder URL of a [callback].
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the other member did not open a connection back to this member")
@@ -41,8 +38,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive already detects when an accepted connection is dead.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the other member to dial this member, and waits at most the dial timeout. It returns a stream for
-// the given gRPC method, with the handshake already done. The stream ends when ctx ends.
+// askForCallback asks the peer to dial this member, and waits at most the dial timeout. The returned stream has
+// completed its handshake, and ends with ctx.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
@@ -72,8 +69,7 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// acceptCallback handles the stream that arrives after this member has asked a peer to dial it. It passes the stream to
-// the goroutine that waits in askForCallback.
+// acceptCallback serves a CallBack stream by passing it to askForCallback.
 func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -98,8 +94,7 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack handles a request from a peer that cannot dial this member: it dials that peer in the background. If too
-// many connections that the peer has requested are still open, callBack does nothing.
+// callBack dials the peer in the background, at the peer's request. It does nothing if too many callbacks are open.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:
@@ -114,8 +109,7 @@ func (p *peer) callBack() {
 	})
 }
 
-// dialedCallback is a stream that this member has dialed because a peer asked it to. The handshake on the stream is
-// accepted only from that peer.
+// dialedCallback is a stream that this member has dialed at a peer's request. Only that peer is admitted on it.
 type dialedCallback struct {
 	stream
 	member uint64
@@ -127,8 +121,7 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials a peer that has asked for a callback, and then acts as the server on the new connection. The
-// peer's first message names the gRPC method to serve.
+// serveCallback dials the peer, and serves the gRPC method named in the peer's first message.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {
@@ -150,8 +143,7 @@ func (p *peer) serveCallback() error {
 	default:
 		err = ErrProtocol
 	}
-	// Closing the connection now could lose our last answer, which may still be in flight. Wait for the other side to
-	// receive the answer and end the stream.
+	// Wait for the other side to end the stream. Closing now could lose our last answer.
 	for err == nil && st.RecvMsg(&m) == nil {
 		m.free()
 	}

@@ -19,13 +19,12 @@ type pendingCall struct {
 
 	// sent is set once the connection's writer goroutine has taken the call from the send queue. outbox.mu guards it.
 	sent bool
-	// withdrawn is set if the caller gave up while the call was still queued. The call is then not sent. outbox.mu
-	// guards this field.
+	// withdrawn is set if the caller gave up while the call was still queued. outbox.mu guards it.
 	withdrawn bool
 }
 
-// finish wakes the caller of a synchronous call. An asynchronous call has no waiting caller, so finish appends it to
-// finished instead. Pass the returned slice to Transport.answered.
+// finish wakes the caller of a synchronous call, or appends an asynchronous call to finished. Pass the result to
+// Transport.answered.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)
@@ -34,11 +33,10 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	return finished
 }
 
-// callTable assigns IDs to the calls of a connection. An ID consists of an index into callTable.slots and that slot's
-// use count. The count keeps a late reply from matching a newer call in the same slot.
+// callTable assigns IDs to a connection's calls. An ID combines a slot's index and use count, so that a late reply
+// cannot match a newer call.
 type callTable struct {
-	// max is the limit on concurrent calls. It must not exceed 1 << slotBits, because a call's ID has only slotBits
-	// bits for the slot's index.
+	// max limits the concurrent calls. It must not exceed 1 << slotBits.
 	max int
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -110,10 +108,9 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls, and wakes the synchronous callers. It returns the asynchronous calls. Pass them to
-// Transport.answered.
+// close fails all pending calls, and returns the asynchronous ones for Transport.answered.
 //
-// REQUIRES: the send queue ([outbox]) is closed. Otherwise a call could fail with ErrNotSent and still be sent.
+// REQUIRES: the [outbox] is closed, or a call could fail with ErrNotSent and still be sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -9,8 +9,7 @@ import (
 
 // message is an opaque gRPC message.
 type message struct {
-	// buffers holds the message's bytes, with one reference to each buffer. gRPC releases the references of a message
-	// that it sends. For a received message, call take or free.
+	// buffers holds the message's bytes. gRPC frees a message that it sends. For a received message, call take or free.
 	buffers mem.BufferSlice
 }
 
@@ -49,8 +48,7 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal stores the received buffers in v, which must be a *message. gRPC keeps ownership of data, so Unmarshal
-// copies the list of buffers and takes a reference to each one.
+// Unmarshal stores the received buffers in v. It takes its own references, because gRPC still owns data.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {

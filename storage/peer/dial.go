@@ -25,8 +25,7 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are the flow control windows. They limit how much received data we buffer. With fixed
-	// windows, gRPC sends no pings to estimate the bandwidth.
+	// streamWindow and connWindow are the flow control windows. With fixed windows, gRPC sends no bandwidth pings.
 	streamWindow = 2 << 20
 	connWindow   = 4 << 20
 	// ioBuffer is the size of gRPC's read and write buffers.
@@ -53,8 +52,7 @@ type DialConfig struct {
 	Timeout time.Duration
 }
 
-// canReach reports whether c.Addr can be the source address of a connection to host. It returns false if c.Addr is not
-// set, or if host is an IP address of the other family (IPv4 or IPv6).
+// canReach reports whether c.Addr is set and can be the source address of a connection to host.
 func (c DialConfig) canReach(host string) bool {
 	to, err := netip.ParseAddr(host)
 	return c.Addr.IsValid() && (err != nil || to.Unmap().Is4() == c.Addr.Unmap().Is4())
@@ -73,8 +71,8 @@ type carrier interface {
 	cut()
 	// close ends the stream and releases the connection's resources.
 	close()
-	// watch monitors the connection, and ends the stream if the other member stops responding. watch must return when
-	// ctx ends, and may return earlier. An implementation that sends pings calls answered(roundTrip) for each reply.
+	// watch ends the stream if the other member stops responding. It calls answered for each reply to a ping, and
+	// returns at the latest when ctx ends.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 
@@ -191,8 +189,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
-// cut ends the stream and closes the raw connection. It does not close the TLS or gRPC connection, because that would
-// block on unwritten data.
+// cut ends the stream and closes the raw connection. Closing the TLS or gRPC connection would block on unwritten data.
 func (l *link) cut() {
 	l.cancel()
 	if c := l.conn.Load(); c != nil {

@@ -8,8 +8,7 @@ import (
 var (
 	// ErrNotSent means that a call or a snapshot has not reached the other member and will not.
 	ErrNotSent = errors.New("peer: the request was not sent")
-	// ErrUnknown means that a call may or may not take effect. It is returned if, for example, the connection
-	// breaks or the caller gives up after the call may have been sent.
+	// ErrUnknown means that a call may have been sent, and might take effect.
 	ErrUnknown = errors.New("peer: the call may have been sent, and its outcome is unknown")
 	// ErrBusy means that too many calls or bytes are in flight. The call was not handled.
 	ErrBusy = errors.New("peer: too many calls or bytes are in flight")
@@ -35,8 +34,7 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("%s (code %d)", e.Message, e.Code) }
 
-// These values of failure.class tell the other member why a call failed or a connection was refused. They are part of
-// the protocol, and should not be changed.
+// The values of failure.class are part of the protocol, and should not be changed.
 const (
 	classNone    = 0
 	classRemote  = 1
@@ -97,8 +95,7 @@ func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }
 
-// append encodes f at the end of b. A member sends this encoding when it refuses a connection, or answers an [Ask]
-// or a snapshot with an error.
+// append appends f to b, in the format that decodeAnswer reads.
 func (f failure) append(b []byte) []byte {
 	return append(append(b, f.class, f.code), f.message...)
 }
