@@ -21,16 +21,14 @@ const (
 	maxFrameBytes = 1 << 20
 	// maxMessageBytes limits the size of a gRPC message.
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
-	// maxRecordHead is the maximum size of a record's header: kind (1 byte), ID (varint), method and error code (2
-	// bytes), and payload length (varint).
+	// maxRecordHead is the maximum size of a record's header: kind, ID, method, error code and payload length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
 	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
 	// reference.
 	copyBelow = 8 << 10
 )
 
-// These constants are the kinds of a [record], one item of a frame. They are part of the protocol, and should not be
-// changed.
+// The kinds of [record] are part of the protocol, and should not be changed.
 const (
 	recordRaft     = 1
 	recordNotice   = 2
@@ -44,15 +42,14 @@ const (
 // record is one item of a frame, such as a raft message, a call or a reply. A frame is one gRPC message.
 type record struct {
 	kind byte
-	// method identifies the RPC to call. A record of kind recordFailure uses this field for the type of the error
-	// instead (see failure.class).
+	// method is the RPC to call. In a recordFailure, it holds the failure's class.
 	method byte
 	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte
 	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
-	// call is the RPC that this record starts. It is set only for a recordCall, until the record leaves the send queue.
+	// call is the RPC that a recordCall starts. It is cleared when the record leaves the send queue.
 	call *pendingCall
 }
 

@@ -13,8 +13,7 @@ const (
 	callbackVersion = 2
 )
 
-// wrongClusterRemedy is the advice that is logged when cluster IDs differ. Both sides log it, because either side may
-// have the wrong flags.
+// wrongClusterRemedy is the advice for differing cluster IDs. Both sides log it, because either may be misconfigured.
 const wrongClusterRemedy = "if either member is new and has never served clients, stop that member and correct its " +
 	"--initial-cluster, --initial-cluster-token and --initial-cluster-state; then delete its data directory, because " +
 	"the directory still holds the values from the first start"
@@ -23,8 +22,7 @@ const wrongClusterRemedy = "if either member is new and has never served clients
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
-	// firstState describes the cluster's initial state (see Config.FirstState). It is encoded last, with a two-byte
-	// length prefix, and is omitted if empty.
+	// firstState is the sender's Config.FirstState. It is not encoded if empty.
 	firstState string
 }
 

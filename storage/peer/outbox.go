@@ -8,8 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox holds everything that waits to be sent on one stream. Raft messages, calls and replies wait in a FIFO queue.
-// Notices (see [Transport.Notify]) wait beside the queue, because a new notice can replace an unsent one.
+// outbox is the send queue of one stream. Notices wait beside the queue, because a new one can replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -23,8 +22,8 @@ type outbox struct {
 	// The total size and the number of the queued [record] values. Both fields are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn. No other lock is taken
-	// while mu is held, except the lock of the manual clock in tests.
+	// mu guards the fields below, pendingCall.sent and pendingCall.withdrawn. Only a test clock's lock is taken under
+	// it.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
@@ -36,24 +35,18 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice holds the latest notice that could not replace nextNotice, because noticePinned was set.
 	newerNotice notice
-	// noticePinned protects nextNotice from being replaced.
-	//
-	// A new [notice] normally replaces the unsent one, and starts again at the back of the queue. On a busy connection,
-	// this could keep every notice from reaching the front. So a waiting notice is pinned as soon as a gRPC message is
-	// sent that does not carry it.
+	// noticePinned protects nextNotice from being replaced once a frame has left without it. A replacement starts at
+	// the back of the queue, so a busy connection might otherwise never send a notice.
 	noticePinned bool
-	// urgent is set if something must be sent without delay.
-	// armed is set while outbox.timer is running for records that can be delayed (see outbox.push).
+	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool
 	idle, closed  bool
 }
 
-// notice is an unsent payload of [Transport.Notify]. It may be sent once everything that was queued before it has left
-// the outbox.
+// notice is an unsent payload of [Transport.Notify].
 type notice struct {
 	payload []byte
-	// notice.after is the value of outbox.numPushed when this notice was queued. The notice may be sent once
-	// outbox.numTaken reaches that value.
+	// after is the value that outbox.numTaken must reach before the notice is sent.
 	after uint64
 	there bool
 }
@@ -70,8 +63,7 @@ func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock
 	return o
 }
 
-// push queues r, or returns errFull or errClosed. If lazy is set, sending r may be delayed by up to lazyDelay, so that
-// r can share a gRPC message with later records.
+// push queues r, or returns errFull or errClosed. A lazy record may wait up to lazyDelay to share a frame with others.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -122,9 +114,7 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. Two kinds of records are so few and small that they may exceed the limits:
-	//   - A recordCancel may exceed both maxMessages and maxBytes.
-	//   - A recordFailure may exceed maxBytes.
+	// An empty queue accepts any record. Cancels and failures get leeway, because they are few and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -157,8 +147,7 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify schedules a notice (see [Transport.Notify]) to be sent after everything that is queued now. An earlier notice
-// that is still unsent is usually dropped; see outbox.noticePinned for the exception.
+// notify schedules a notice to follow everything that is queued now. It replaces an unsent notice that is not pinned.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -253,8 +242,7 @@ func (o *outbox) take(batch []record) []record {
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that has reached the front of the queue. It returns false if
-// there is none.
+// takeNoticeLocked removes and returns the newest [notice] that has reached the front of the queue, if any.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:
@@ -266,15 +254,12 @@ func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true
 	default:
-		// Pin the waiting notice, if any. Otherwise each new notice would replace the waiting one and go to the back of
-		// the queue.
 		o.noticePinned = o.nextNotice.there
 		return nil, false
 	}
 }
 
-// close stops the writer goroutine. It returns the number of raft messages that were still queued, and the newest
-// unsent payload of [Transport.Notify].
+// close stops the writer goroutine. It returns the number of unsent raft messages, and the newest unsent notice.
 func (o *outbox) close() (lost int, unsent notice) {
 	o.mu.Lock()
 	if o.closed {

@@ -42,13 +42,11 @@ type peer struct {
 	// notice holds the newest [Transport.Notify] payload that could not be sent yet. The next connection sends it.
 	notice notice
 
-	// failures holds the last error for each URL, to avoid logging the same error again. Only the goroutine that
-	// runs peer.run accesses failures.
+	// failures holds each URL's last error, to avoid logging it again. Only the run goroutine uses it.
 	failures map[string]string
 }
 
-// outbound is a connection on which this member sends its calls to a peer. Usually this member has dialed the
-// connection, but the peer may also have dialed it at this member's request (see callback.go).
+// outbound is a connection on which this member calls a peer. Either side may have dialed it (see callback.go).
 type outbound struct {
 	session
 	link  carrier
@@ -98,8 +96,7 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs changes the member's URLs. It does not close an existing connection. That connection is known to
-// reach the member, and may be carrying the very call that changed the URLs.
+// setURLs changes the member's URLs. It keeps the current connection, which may be carrying the call that changed them.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -132,13 +129,10 @@ func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
-		// broken is set when a connection to the peer breaks. It is cleared when this loop reports the peer as down
-		// (Handler.Lost), so that the report is not repeated.
+		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time at which Handler.Lost may report the peer as down.
-		//
-		// Some peers can dial this member, but cannot be dialed (see callback.go). A refused dial does not prove that
-		// such a peer is down. So when its connection breaks, it gets some time to reconnect.
+		// graceDeadline delays Handler.Lost for a peer that was connected by callback. A refused dial does not prove
+		// that such a peer is down.
 		graceDeadline time.Time
 	)
 	for {
@@ -176,15 +170,13 @@ func (p *peer) run() {
 	}
 }
 
-// sleep pauses for d. It returns false if the peer is removed during the pause. A call of peer.kick ends the
-// pause early, but not before RedialMin has passed.
+// sleep pauses for d, or less after a kick. It returns false if the peer is removed.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicks:
 	default:
 	}
-	// Always wait for the minimum pause, even after a request to redial early (peer.kick). Each failed connection may
-	// trigger such a request, which could otherwise cause a tight redial loop.
+	// Wait for the minimum even after a kick, or failing connections could cause a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()
@@ -207,8 +199,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect dials each of the peer's URLs. If none works, it asks the peer to dial this member. It returns nil if all
-// attempts fail. In that case allRefused reports whether every URL refused the connection.
+// connect tries each of the peer's URLs, and then asks for a callback. It returns nil if all attempts fail. allRefused
+// then reports whether every URL refused the connection.
 func (p *peer) connect() (s *outbound, allRefused bool) {
 	urls := p.routes()
 	allRefused = len(urls) > 0
@@ -258,8 +250,7 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed handles the error of a connection attempt. It logs the error, unless the previous error at url was of the same
-// kind.
+// failed handles a failed connection attempt. It does not log repeated errors.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {

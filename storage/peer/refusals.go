@@ -16,8 +16,7 @@ const (
 
 var errHandshake = errors.New("peer: the TLS handshake failed")
 
-// refusals throttles the log lines about refused connections. It allows one line per host and reason in each period. A
-// refused member retries twice a second, and would otherwise flood the log.
+// refusals throttles the log lines about refused connections to one per host, reason and period.
 type refusals struct {
 	mu      sync.Mutex // mu guards the fields below. No other lock is taken while it is held.
 	began   time.Time

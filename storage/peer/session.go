@@ -22,8 +22,7 @@ type session struct {
 	// member is the ID of the member at the other end.
 	member uint64
 	stream stream
-	// cut closes the raw connection and cancels the stream's context. This unblocks all goroutines that are waiting for
-	// the other member. cut may be called more than once.
+	// cut closes the raw connection and cancels the stream's context. It may be called more than once.
 	cut func()
 	out *outbox
 
@@ -57,8 +56,7 @@ func (s *session) write(taken func(batch []record)) {
 	}
 }
 
-// read is the reader's loop, which runs until the connection is lost. It calls onRecord for each record, and onFrameEnd
-// after each frame.
+// read is the reader's loop. It runs until the connection is lost.
 func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error {
 	var (
 		m message

@@ -21,13 +21,12 @@ const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk larger than Config.MaxChunkBytes is split into several messages: snapshotPart, ..., snapshotPart,
-	// snapshotChunk. Older members do not know snapshotPart, but they cannot receive such large chunks anyway.
+	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk. Older
+	// members do not know snapshotPart, but cannot receive such chunks anyway.
 	snapshotPart = 4
 )
 
-// maxPartsBytes limits the size of a chunk that arrives in parts. A chunk must be able to hold the largest value, and a
-// protobuf message limits that to 2 GiB.
+// maxPartsBytes limits a chunk that arrives in parts. It must exceed the largest value, which protobuf limits to 2 GiB.
 const maxPartsBytes = 4 << 30
 
 // SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,
@@ -112,8 +111,7 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// A snapshot needs a connection of its own. First try the way that worked for the main connection: either dial the
-	// peer, or ask the peer to dial this member (a [callback]). If that fails, try the other way.
+	// First try the direction that worked for the main connection.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -181,12 +179,11 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time between two log lines for the same member and snapshot error. A different
-// error is logged at once.
+// snapshotErrorInterval is the minimum time between two log lines for the same member and snapshot error.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots, which may repeat for hours. All groups share the
-// throttle. So a success does not reset it: another group's snapshots may still be failing.
+// snapshotErrors throttles the log lines about failed snapshots. A success does not reset it, because another group's
+// snapshots may still be failing.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // keyed by the sender's member ID
@@ -197,8 +194,7 @@ type loggedError struct {
 	at   time.Time
 }
 
-// shouldLog reports whether err should be logged. It returns false if err repeats the last error logged for the
-// same sender, and that error is recent. Otherwise it records err as the sender's last error.
+// shouldLog reports whether to log err, and if so records it as the sender's last error.
 func (s *snapshotErrors) shouldLog(from uint64, err error, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

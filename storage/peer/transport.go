@@ -23,24 +23,20 @@ import (
 // Handler receives the input from other members. Its methods are called concurrently, unless noted.
 // They must not call Close.
 type Handler interface {
-	// Raft is called with a raft message for a group, and takes ownership of the payload. Calls for one sending member
-	// are never concurrent. The method must not block.
+	// Raft receives a raft message, and owns the payload. It must not block. Calls for one sender are never concurrent.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives the newest payload that a member has sent with [Transport.Notify], and takes ownership of it.
-	// Notices arrive in order with that member's raft messages. Notice must not block.
+	// Notice receives a payload of [Transport.Notify], in order with the sender's raft messages. It owns the payload,
+	// and must not block.
 	Notice(from uint64, payload []byte)
 	// Call answers a call. The sender ID is 0 for a call made with Ask. ctx ends when the caller gives up or becomes
 	// unreachable. The handler owns the payload, and must not modify the reply after returning it.
 	//
 	// A *RemoteError or ErrBusy reaches the caller unchanged. Any other error arrives as a *RemoteError with code 0.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
-	// Snapshot receives a snapshot. Its result is returned to the sender.
-	//
-	// nextChunk returns one chunk at a time, and the handler owns each chunk. At the end, nextChunk returns io.EOF if
-	// the snapshot is complete, or another error if not.
+	// Snapshot receives a snapshot. Its result goes to the sender. The handler owns each chunk. nextChunk returns
+	// io.EOF only if the snapshot is complete.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit is called when another member connects, and returns an error to refuse the connection. The other member
-	// receives the error as a *RemoteError or ErrBusy. Admit must not block.
+	// Admit returns an error to refuse a member's connection. It must not block.
 	Admit(from uint64) error
 
 	// Connected, Lost and Refused must not block. For any one member, a single goroutine calls all three methods.
@@ -50,8 +46,8 @@ type Handler interface {
 	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
 	// URLs. It is called at most once for each broken connection.
 	Lost(member uint64)
-	// Refused is called each time another member refuses this member's connection. If the refusal comes from the other
-	// member's Handler.Admit, err is a *RemoteError or ErrBusy. Otherwise err is ErrClusterMismatch.
+	// Refused is called each time a member refuses this member's connection. err is ErrClusterMismatch, or the result
+	// of that member's Admit as a *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -60,20 +56,17 @@ type Handler interface {
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
-	// FirstState briefly describes the data that the cluster started with, such as a restored backup. This description
-	// is sent when connecting to another member, which checks it with AdmitFirstState.
+	// FirstState briefly describes the data that the cluster started with, such as a restored backup.
 	FirstState string
-	// AdmitFirstState, if set, checks that a connecting member started from the same data as this one, such as the same
-	// backup. The function receives that member's FirstState, and is not called if the FirstState is empty. If the
-	// function returns an error, the connection is refused with ErrClusterMismatch.
+	// AdmitFirstState, if set, checks a connecting member's non-empty FirstState. An error refuses the connection with
+	// ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
 	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
 	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. This member then also requires TLS when it calls back a peer that cannot
-	// dial it (see callback.go).
+	// TLSOnly is set if all Listeners use TLS. This member then calls peers back only over TLS.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -88,7 +81,6 @@ type Config struct {
 	// PingInterval is the time between two pings.
 	PingInterval time.Duration
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
-	// The dialing side closes a connection after a silence of MaxSilence plus one or two ping intervals.
 	MaxSilence time.Duration
 	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share a gRPC message with
 	// it.
@@ -99,8 +91,7 @@ type Config struct {
 	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
 	// MaxCalls must not exceed 65536.
 	MaxCalls int
-	// MaxCallBytes limits the total payload of the calls in progress from one other member. The replies queued for that
-	// member have a separate limit of the same size.
+	// MaxCallBytes limits the total payload of one member's calls in progress and, separately, of the queued replies.
 	MaxCallBytes int
 	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
@@ -108,8 +99,8 @@ type Config struct {
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
-	// MaxConnections limits the number of accepted connections. At the limit, a new connection evicts an older one that
-	// has not finished its handshake. Connections that have sent no data are evicted first (see pkg/entrance).
+	// MaxConnections limits the accepted connections. At the limit, a new one evicts one that has not finished its
+	// handshake (see pkg/entrance).
 	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
@@ -192,8 +183,8 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards Transport.accepted, and is held while Transport.peers is changed. It also keeps background goroutines
-	// from starting after Close. No other lock is taken while mu is held.
+	// mu guards accepted and changes to peers, and keeps background goroutines from starting after Close. No other lock
+	// is taken while it is held.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -276,16 +267,14 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer adds a peer that has connected to this member, but whose URLs are not known yet. Until SetPeer
-// supplies them, this member sends messages by asking the peer to open a second connection (callback.go).
+// addUnknownPeer adds a peer whose URLs are not known yet, so that this member can reach it by callback.
 //
-// This breaks a deadlock. Suppose that the peer joined and became the leader while this member was down. The peer's
-// URLs are in the raft log, and this member cannot get the log without answering the leader.
+// The peer may have joined and become the leader while this member was down. Its URLs are then in the raft log, which
+// this member cannot get without answering the leader.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// If this member has no peers at all, it is still joining the cluster, and will soon learn the URLs of all members.
-	// It then does not need to add this peer.
+	// A member without peers is still joining, and will soon learn all URLs.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)
@@ -355,9 +344,8 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify sends payload to a member as a notice: a one-way message that, while still unsent, can be replaced by a newer
-// notice. The notice is queued after all earlier messages. If there is no connection, the newest notice is kept until a
-// connection exists.
+// Notify sends a notice, a one-way message that a newer notice can replace while it is unsent. It is queued after all
+// earlier messages, and waits for a connection if there is none.
 //
 // The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
@@ -392,8 +380,7 @@ func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bo
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon ends the pending calls to a member: they fail with ErrNotSent or ErrUnknown. It affects only the methods for
-// which matches returns true. The connection stays open.
+// Abandon fails the matching calls to a member with ErrNotSent or ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

@@ -5,8 +5,8 @@ import (
 	"sync/atomic"
 )
 
-// workers is a pool of goroutines that handle calls. Goroutines are reused so that each call does not have to
-// grow a new stack. The pool has no size limit, because its users limit the number of concurrent calls.
+// workers is a pool of goroutines that handle calls, so that each call need not grow a new stack. Its users must limit
+// the number of concurrent calls.
 type workers struct {
 	// work is an unbuffered channel that passes a call to an idle worker.
 	work    chan *Incoming
@@ -14,8 +14,7 @@ type workers struct {
 	idle    atomic.Int32
 	running sync.WaitGroup
 
-	// mu guards workers.closed. [workers.do] holds the read lock while it submits a call, so that the pool cannot close
-	// meanwhile. No other lock is taken while mu is held.
+	// mu guards closed, and keeps the pool open while a call is submitted. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	closed bool
 }
@@ -24,8 +23,7 @@ func newWorkers(maxIdle int) *workers {
 	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
-// do runs c on a worker, and does not block. If the pool is closed, do drops c, because c's connection has already
-// ended.
+// do runs c on a worker, without blocking. A closed pool drops c, whose connection has already ended.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
