@@ -33,19 +33,17 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 }
 
 const (
-	// placeholderManager is the manager that Kubernetes assigns to the existing fields when an object is first
-	// applied. It is not a real writer.
+	// placeholderManager is not a real writer. Kubernetes assigns it the existing fields on an object's first apply.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how much older than its object a managedFields entry can be. An entry may be stamped just
-	// before the object is created. A much older one is assumed to have been copied from a manifest.
+	// maxCreateDelay is how much older than its object a managedFields entry can be. An older entry is assumed to come
+	// from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
 	maxSearchedItems = 1000
 )
 
-// Managers returns the field managers that made the change from prev to obj. It returns nil if the objects'
-// managedFields do not identify these managers. prev is nil if there is no previous version.
+// Managers returns the field managers that changed prev into obj, or nil if they are unknown. prev may be nil.
 func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	var old []metav1.ManagedFieldsEntry
 	since := obj.GetCreationTimestamp().Add(-maxCreateDelay)
@@ -60,8 +58,7 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Find the managedFields entries that this write could have made. Such an entry has a recent timestamp, or none at
-	// all: a write to the scale subresource sets no timestamp.
+	// Keep the entries that this write could have made. A write to the scale subresource sets no timestamp.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -83,8 +80,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
 		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// No managedFields entry has a new timestamp, which happens if two writes fall in the same second. A manager
-	// becomes the owner of each field that it changes. So look for the owner of the changed fields instead.
+	// No entry has a new timestamp, as when two writes fall in the same second. Look for the owner of the changed
+	// fields instead.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
@@ -97,8 +94,7 @@ func nodeOf(pod *unstructured.Unstructured) string {
 	return name
 }
 
-// MarksForDeletion reports whether the change from prev to obj marked the object for deletion. If an object has
-// finalizers or a grace period, a delete request marks the object instead of removing it at once.
+// MarksForDeletion reports whether the change from prev to obj marked the object for deletion.
 func MarksForDeletion(prev, obj *unstructured.Unstructured) bool {
 	return !prev.GetDeletionTimestamp().Equal(obj.GetDeletionTimestamp()) ||
 		!reflect.DeepEqual(prev.GetDeletionGracePeriodSeconds(), obj.GetDeletionGracePeriodSeconds())

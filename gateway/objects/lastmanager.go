@@ -19,8 +19,8 @@ const (
 	timestampSeconds = 1
 )
 
-// LastManager returns the field manager with the newest timestamp in an object's managed fields, or "". It decodes as
-// little as possible, because it is called for every object in the store.
+// LastManager returns an object's most recent field manager, or "". It decodes as little as possible, because it is
+// called for every object in the store.
 func LastManager(value []byte) string {
 	name := lastManager(value)
 	if len(name) > maxManagerBytes {
@@ -79,8 +79,8 @@ func managerOfProtobuf(unknown []byte) string {
 	return name
 }
 
-// find looks in a protobuf message for the first length-delimited field with the given number. It returns the bytes
-// after the field, and the field's content. Both are nil if the field is absent or the message is damaged.
+// find returns the content of the first length-delimited field with the given number, and the rest of the message. Both
+// are nil if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

@@ -41,14 +41,12 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields maps "kind/API group" to the fields that the control plane writes in objects of that kind. A manifest
-	// leaves these fields out, in addition to those in serverMade.
+	// ownFields is like serverMade, but for single kinds. Its keys are "kind/API group".
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Remove only these two fields of claimRef, and keep the claim's name. Without the name, any other claim could
-		// bind the volume.
+		// Keep the claim's name, or any other claim could bind the volume.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
 		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
@@ -71,8 +69,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-			// Drop the token, because the token controller issues a new one. Drop the service account's UID too: a
-			// stale UID makes the controller delete the Secret.
+			// The token controller issues a new token, but deletes the Secret if the service account's UID is stale.
 			delete(obj.Object, "data")
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}
@@ -176,8 +173,8 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// The endpoints controller marks its objects with a label and an annotation. Accept either mark: the label
-		// exists only since Kubernetes 1.33, and the annotation is not always set.
+		// Accept either mark of the endpoints controller: the label is new in Kubernetes 1.33, and the annotation is
+		// not always set.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":

@@ -68,8 +68,7 @@ func metadataOfProtobuf(unknown []byte) (Metadata, bool) {
 	return m, metadata != nil
 }
 
-// metadataOfJSON decodes the metadata of a JSON object. It stops once it has read the kind and the metadata, which
-// kube-apiserver writes before the spec.
+// metadataOfJSON reads only as far as the kind and the metadata, which kube-apiserver writes before the spec.
 func metadataOfJSON(text []byte) (m Metadata, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	if first, err := d.Token(); err != nil || first != json.Delim('{') {

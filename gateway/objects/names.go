@@ -52,8 +52,8 @@ func Resource(name string) string {
 	return name
 }
 
-// PathOfStored converts a resource name, as the operators' API reports it, to its path below --etcd-prefix. For
-// example, "widgets.example.com" becomes "example.com/widgets". Singular and short names are not resolved.
+// PathOfStored converts the name of a StoredResource to its path below --etcd-prefix. For example,
+// "widgets.example.com" becomes "example.com/widgets".
 func PathOfStored(name string) (string, error) {
 	if resource, group, ok := strings.Cut(name, "."); ok {
 		name = group + "/" + resource
@@ -71,8 +71,8 @@ func Resources() map[string]schema.GroupResource {
 		if err != nil {
 			continue
 		}
-		// Some resources exist in two API groups: events, and the resources that began in the "extensions" group.
-		// Choose the group deterministically: avoid "extensions", and otherwise take the first in alphabetical order.
+		// If a resource exists in two API groups, avoid "extensions", and otherwise take the first in alphabetical
+		// order.
 		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
 			all[path] = r
 		}
@@ -86,8 +86,8 @@ func IsBuiltin(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
-// IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
-// resources by default. So a user who types the name of one usually means a custom resource with the same name.
+// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is off by
+// default, so a user who names it usually means a custom resource.
 func IsExperimental(path string) bool {
 	r, ok := Resources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

@@ -22,8 +22,8 @@ func holdsSecret(path string) bool {
 	return top == "data" || top == "stringData" || isAnnotation && holdsCopy(annotation)
 }
 
-// holdsCopy reports whether an annotation with the given name may contain a copy of the annotated object, like
-// kubectl's last-applied-configuration. kapp and Rancher also write such annotations.
+// holdsCopy reports whether an annotation may contain a copy of its object. kubectl, kapp and Rancher write such
+// annotations.
 func holdsCopy(annotation string) bool {
 	return strings.Contains(annotation, "applied") || strings.Contains(annotation, "original")
 }
@@ -52,8 +52,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	return all
 }
 
-// forEachHidden calls fn for each value of a Secret that must be hidden. Pass it the three maps that secretFields
-// returns. fn receives the index of a map, and the value's key in that map.
+// forEachHidden calls fn for each value fields[i][name] that must be hidden. fields comes from secretFields.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 	for i, in := range fields {
 		for name := range in {

@@ -30,13 +30,11 @@ type directAuthenticator struct{ *Config }
 // proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous refuses a request that bypasses kube-apiserver and has no credentials. Serving such a request would
-// circumvent kube-apiserver's RBAC. The check is made only if Config.Kubeconfig is set.
+// errAnonymous refuses a direct request without credentials, which would circumvent kube-apiserver's RBAC.
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
 	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 
-// identify authenticates a request that bypasses kube-apiserver, and returns the request's caller. Both the API and the
-// console use this method.
+// identify authenticates a direct request to the API or the console.
 func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
@@ -48,12 +46,12 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	return who, err
 }
 
-// refuseForeignPages refuses requests from web pages of other sites. Without this check, any page could open a
-// WebSocket to this server with the credentials of the browser's user.
+// refuseForeignPages refuses cross-site requests. Otherwise any web page could open a WebSocket with its visitor's
+// credentials.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Skip the origin check for requests that kube-apiserver proxies, because they carry the Origin header of
-		// kube-apiserver's own client. A proxied request has the X-Remote-User header, which a web page cannot forge.
+		// Exempt proxied requests, which carry the Origin of kube-apiserver's client. A web page cannot forge
+		// X-Remote-User.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -65,9 +63,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request claims to come through a kube-apiserver, but no earlier authenticator has accepted the request.
-		// So either this member does not trust that kube-apiserver, or it has not loaded the authentication settings
-		// yet. Reject the request: its user is a Kubernetes user, and must not be mistaken for a user of the store.
+		// The request claims to come from a kube-apiserver that this member does not trust, or not yet. Its user must
+		// not be mistaken for a user of the store.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -85,8 +82,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. It allows a read if the user was authenticated by the store
-// rather than by kube-apiserver. It passes other reads to the fallback authorizer, or denies them if fallback is nil.
+// readOnly returns an authorizer that denies all writes and lets the store's users read. It leaves other reads to
+// fallback, or denies them if fallback is nil.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -102,8 +99,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see the resource that o describes. A caller that bypasses kube-apiserver
-// needs read permission for the resource's keys. Any other caller was already authorized by kube-apiserver.
+// mayRead reports whether the caller may see the resource that o describes. It checks only the store's users, because
+// kube-apiserver has authorized the others.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

@@ -23,8 +23,8 @@ type object interface {
 // maxGone limits how many deleted objects a [collection] keeps in order to report their deletion to watches.
 const maxGone = 64
 
-// collection holds the objects of one kind. It rereads them on each request, and gives a new resource version to
-// each object that has changed since the previous request.
+// collection holds the objects of one kind. Each request rereads them, and gives the changed ones a new resource
+// version.
 type collection struct {
 	// load returns the current objects, without resource versions.
 	load func(context.Context) ([]object, error)
@@ -39,9 +39,8 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. The collection refuses a watch from
-// an older version as expired. firstVersion must exceed every version from before a restart, so that clients then list
-// again.
+// newCollection returns a collection whose resource versions start at firstVersion. That must exceed every version from
+// before a restart, so that watching clients list again.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }
@@ -121,8 +120,7 @@ func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, 
 	var events []watch.Event
 	for _, o := range c.objects {
 		if versionOf(o) > version {
-			// NB: the event type is Modified even if the watcher has never seen the object. Clients treat such an event
-			// as an addition.
+			// NB: a new object is also sent as Modified. Clients treat that as an addition.
 			events = append(events, watch.Event{Type: watch.Modified, Object: o})
 		}
 	}

@@ -20,8 +20,7 @@ import (
 )
 
 const (
-	// After each count, the counter pauses for restFactor times as long as the count took. After a successful count,
-	// the pause is at least minRest.
+	// The pause after a count is restFactor times its duration, and at least minRest if it succeeded.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -40,8 +39,7 @@ type counter struct {
 	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares holds the result of the last scan of all stored keys. For each resource name, it has the totals per
-	// namespace and the totals per field manager.
+	// shares holds the shares of the last count, by resource name.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
@@ -58,11 +56,9 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load counts the keys in the store, and returns a StoredResource for each resource. If the last count was recent (see
-// counter.again), load returns the results or the error of that count instead.
+// load counts the keys, and returns a StoredResource for each resource. Until c.again, it repeats its last result.
 //
-// A count continues even if the request is canceled. Otherwise a count that takes longer than the clients' timeout
-// would start over forever.
+// It ignores the request's context, or a count that outlasts the clients' timeout would start over forever.
 func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -121,9 +117,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// prevVer is the previous version in scan order, which is newest first within each key. So if prevVer has the same
-	// key as v, prevVer is the newer version that replaced v. The variable holds a copy, and reuses its buffers to save
-	// allocations.
+	// prevVer is a copy of the version scanned just before v. If it has the same key, it is the newer version that
+	// replaced v.
 	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)
@@ -169,8 +164,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the entry in tallies for the resource that key belongs to, creating the entry if needed. It
-// also returns the key's namespace, if any.
+// tally returns the tally of key's resource, creating it if needed, and key's namespace, if any.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {
@@ -197,8 +191,7 @@ func (c *counter) groupOf(key []byte) string {
 	return route.CoreName
 }
 
-// share returns the entry in shares for a namespace or field manager, creating the entry if needed. It returns nil if
-// name is empty.
+// share returns shares[name], creating it if needed. It returns nil if name is empty.
 func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	if name == "" {
 		return nil
@@ -211,8 +204,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest sorts the shares of namespaces or field managers by the given metric, in descending order. It returns at most
-// maxShares of them.
+// largest returns the top maxShares shares by metric, in descending order.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

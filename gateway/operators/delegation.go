@@ -27,15 +27,15 @@ const (
 	deniedFor  = 10 * time.Second
 )
 
-// The rate limit for requests to kube-apiserver: requests per second, and burst size. The limit is high because
-// reading a namespace's history takes one request for each resource.
+// The rate limit toward kube-apiserver, in requests per second. It is high because reading a namespace's history takes
+// one request for each resource.
 const (
 	kubeRate  = 200
 	kubeBurst = 400
 )
 
-// delegate returns a [gate] that authenticates and authorizes kube-apiserver's users. Until ctx is done, the gate picks
-// up changes to kube-apiserver's authentication settings.
+// delegate returns a [gate] for kube-apiserver's users. The gate follows kube-apiserver's authentication settings until
+// ctx is done.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -54,8 +54,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	headers := headerrequest.NewRequestHeaderAuthRequestController(authenticationConfigMap, authenticationNamespace, client,
 		"requestheader-username-headers", "requestheader-uid-headers", "requestheader-group-headers",
 		"requestheader-extra-headers-prefix", "requestheader-allowed-names")
-	// Load the authentication settings from kube-apiserver in the background. Do not wait for them, because
-	// kube-apiserver may itself be waiting for this member.
+	// Do not wait for the settings, because kube-apiserver may itself be waiting for this member.
 	go authorities.Run(ctx, 1)
 	go headers.Run(ctx, 1)
 	may, err := authorizerfactory.DelegatingAuthorizerConfig{
@@ -67,8 +66,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// kube-aggregator requests the OpenAPI documents as a user that has no groups. Add all users to
-		// system:authenticated, so that RBAC allows these requests.
+		// Add all users to system:authenticated, or RBAC would deny kube-aggregator's OpenAPI requests, whose user has
+		// no groups.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

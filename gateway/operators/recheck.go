@@ -25,8 +25,7 @@ var errRevoked = errors.New("the permission was revoked")
 
 type originalKey struct{}
 
-// withOriginalRequest stores a copy of each request in the request's context. gate.recheck needs the copy, because
-// authentication removes the credentials from the headers.
+// withOriginalRequest saves a copy of each request for gate.recheck, before authentication removes its credentials.
 func withOriginalRequest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()

@@ -50,8 +50,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	}
 	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
 	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
-		// Hide the objects of other namespaces. Keep cluster-wide objects visible, because the search reads
-		// CustomResourceDefinitions to resolve the names of custom resources.
+		// Hide other namespaces, but not cluster-wide objects: the search needs the CustomResourceDefinitions.
 		if at := objectRefOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
 		}

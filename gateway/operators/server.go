@@ -44,8 +44,7 @@ type Source interface {
 // Config configures a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// AcquireHistorySlot waits until the limit on concurrent reads of the history allows another one. The caller must
-	// call done after its read. gateway.Server implements this function.
+	// AcquireHistorySlot waits for a turn to read the history. The caller must call done after its read.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
@@ -56,13 +55,11 @@ type Config struct {
 	// Verify checks the client certificate of a direct request, which is one that bypasses kube-apiserver.
 	Verify func(*http.Request) error
 	// CheckHost reports whether a request uses TLS or names an allowed host. If not, it writes an error response.
-	// gateway.Server implements it.
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the path of a kubeconfig file, or empty. If it is set, this API also accepts requests that
-	// kube-apiserver proxies. The API uses the file to contact kube-apiserver, in order to authenticate and authorize
-	// those requests.
+	// Kubeconfig is the optional path of a kubeconfig file. If it is set, the API also accepts requests proxied by that
+	// kube-apiserver, and asks it to authorize them.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock
@@ -84,8 +81,7 @@ type Server struct {
 const (
 	// maxRequests bounds the concurrent requests, not counting watches.
 	maxRequests = 100
-	// requestTimeout limits each request. It must be long enough to count all keys of a large store for the first
-	// time (count.go).
+	// requestTimeout limits each request. It must be long enough to count all keys of a large store.
 	requestTimeout = time.Minute
 	headerTimeout  = 10 * time.Second
 	idleTimeout    = 2 * time.Minute
@@ -164,8 +160,7 @@ func (s *Server) build(cfg *Config) error {
 }
 
 func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) map[string]rest.Storage {
-	// Use the current time as the first resource version, so that all versions are greater than those issued before a
-	// restart.
+	// Start at the current time, so that resource versions keep growing across restarts.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
 	for _, s := range []*storage{

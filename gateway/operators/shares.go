@@ -2,8 +2,7 @@ package operators
 
 import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 
-// shares holds a resource's keys, bytes and writes, broken down by namespace and by field manager. The API shows only
-// the largest namespaces and field managers (see maxShares).
+// shares breaks down a resource's keys, bytes and writes by namespace and by field manager.
 type shares struct{ namespaces, managers []v1alpha1.Share }
 
 func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
@@ -14,8 +13,8 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares returns the namespaces with the most bytes and the field managers with the most writes, summed over the
-// given resources. The numbers come from the most recent count of the stored keys.
+// Shares sums the last count over the given resources. It returns the namespaces with the most bytes and the field
+// managers with the most writes.
 //
 // REQUIRES: the caller is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {

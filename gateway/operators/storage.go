@@ -135,9 +135,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: SendInitialEvents normally calls for a bookmark after the initial events. But k8s.io/apiserver sets this
-		// option by default, even for a client that allows no bookmarks, and then panics if the watch delivers a
-		// bookmark.
+		// NB: k8s.io/apiserver sets SendInitialEvents even for a client that allows no bookmarks, and then panics if it
+		// gets one.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)
@@ -163,8 +162,7 @@ type watcher struct {
 	version uint64
 }
 
-// begin returns the watch's initial events: an Added event for each object, and then a Bookmark event if the
-// client has asked for one.
+// begin returns the watch's initial events.
 func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, error) {
 	all, version, err := w.storage.collection.list(ctx)
 	if err != nil {
