@@ -38,8 +38,7 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how often the mode "compare" measures each server, one server at a time. If it is 0, all servers are
-	// measured once, at the same time.
+	// rounds is how often the mode "compare" measures each server alone. If it is 0, all are measured together.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
@@ -56,8 +55,7 @@ type plan struct {
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []bulk
-	// growing is the list of quantities that the mode "growth" increases, one after another. Examples are the numbers
-	// of keys and of watchers.
+	// growing lists the quantities that the mode "growth" increases.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
@@ -72,12 +70,9 @@ type plan struct {
 	// nodes lists the cluster sizes for the mode "mix".
 	nodes       []int
 	podsPerNode int
-	// If find is set, the mode "mix" searches for the largest number of nodes at which the p99 latency stays within
-	// mixLimit. The search starts at nodes[0].
+	// find makes the mode "mix" search upward from nodes[0] for the most nodes that stay within mixLimit.
 	find bool
-	// If overrides is set, each server is measured a second time, as if kube-apiserver ran with
-	// --etcd-servers-overrides. Events, leases and pods then each get their own listener (Pebbledash) or their own
-	// process (etcd).
+	// overrides adds a second measurement of each server, with [peer.overrides] set.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -147,8 +142,7 @@ func modeNames() string {
 
 var (
 	singleShapes = []workload.Shape{{Conns: 1, Clients: 1}, {Conns: 8, Clients: 64}, {Conns: 32, Clients: 512}}
-	// clusterShapes lists the numbers of connections and clients for a cluster. Each entry has either one connection or
-	// a multiple of three, so that the connections spread evenly over three members.
+	// clusterShapes lists the shapes for a cluster. Multiples of three spread the connections evenly over the members.
 	clusterShapes = []workload.Shape{
 		{Conns: 1, Clients: 1},
 		{Conns: 9, Clients: 64},
@@ -193,8 +187,7 @@ func parse(args []string) (p *plan, name string, err error) {
 	return p, name, nil
 }
 
-// checkModeFlags checks the flags that only some modes use. A flag applies to a mode only if the mode's defaults
-// include a value for that flag.
+// checkModeFlags checks the flags that only some modes use. A mode uses the flags for which it has a default.
 func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 	for _, f := range []struct {
 		name      string
@@ -304,8 +297,7 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides lists each server under test twice: once unchanged, and once with separate addresses for events, leases
-// and pods (see [peer.overrides]).
+// withOverrides lists each server twice: once unchanged, and once with [peer.overrides] set.
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {

@@ -114,8 +114,7 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy measures the slowdown that stuck readers cause for puts through proxy p, on a new server. The stuck
-// readers are the calls in u, whose responses are never read.
+// measureProxy measures puts through p on a new server, while the calls in u are left unread.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {

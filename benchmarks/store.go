@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// families lists the key prefixes of four resources, one for each raft group. Each resource gets an equal share of the
-// keys.
+// families lists the key prefixes of four resources, one for each raft group.
 var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
 // filling returns a description of the data with which the store is filled.

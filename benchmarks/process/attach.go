@@ -7,8 +7,7 @@ import (
 	"os/exec"
 )
 
-// Attach returns a Server for an existing process, only to read its resource usage. The caller starts and stops the
-// process. The process must keep its data in dir/data.
+// Attach returns a Server that only reads the resource usage of an existing process. Its data must be in dir/data.
 func Attach(pid int, dir string) (*Server, error) {
 	p, err := os.FindProcess(pid)
 	if err != nil {

@@ -129,8 +129,7 @@ func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)
 	go func() {
-		// With Pdeathsig, the kernel kills the child when the thread that started it ends. Keep this thread alive until
-		// the child has exited.
+		// Keep this thread alive, because Pdeathsig kills the child when the thread that started it ends.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

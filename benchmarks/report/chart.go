@@ -68,8 +68,7 @@ const (
 	manyLines = 10
 )
 
-// dots draws a row for each element of c.lines. In a row, each server has a dot at its median, and a bar from its
-// minimum to its maximum.
+// dots draws the chart as rows. Each server has a dot at its median, and a bar from its minimum to its maximum.
 func (c *chart) dots() string {
 	peers := c.peers()
 	longest := 0
@@ -122,8 +121,7 @@ func (c *chart) numeric() bool {
 	return len(c.lines) > 1
 }
 
-// curves draws a curve for each server. The row names must be numbers, and give the x values. Both axes are
-// logarithmic.
+// curves draws a curve for each server, on logarithmic axes. The row names are the x values, and must be numbers.
 func (c *chart) curves(below string) string {
 	s := &svg.Canvas{Width: 376, Height: lineHeight}
 	bottom := s.Height - belowHeight

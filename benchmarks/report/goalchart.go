@@ -7,8 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws each result as a dot. The dot's position shows the result relative to the goal's limit.
-// Further left is always better.
+// goalDots draws each result as a dot, relative to its goal's bound. Further left is better.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0
@@ -45,8 +44,7 @@ func goalDots(verdicts []Verdict) string {
 	return s.Done("goals")
 }
 
-// share returns the measurement relative to the goal's bound. The ratio is 1 at the bound, and less than 1 if
-// the measurement is better than the bound.
+// share returns the measurement relative to the goal's bound. Less than 1 is better than the bound.
 func (v Verdict) share() float64 {
 	if v.AtLeast {
 		return v.Bound / v.Measured.Median

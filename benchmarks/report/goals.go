@@ -24,9 +24,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against is the name of the row that holds the baseline. Set it to compare two setups of the same server, such as
-	// four raft groups and one group. If Against is empty, the baseline is the reference server (record.File.Last) in
-	// the same row.
+	// Against names another row of the same server as the baseline. If it is empty, the baseline is the same row of the
+	// last server (record.File.Last).
 	Against string
 }
 
@@ -39,7 +38,7 @@ const (
 // single is the list of the benchmark modes that measure a single member.
 var single = []string{"full", "quick"}
 
-// Goals lists all goals. Each goal names a row and a column (Goal.Row and Goal.Metric) in a table of benchmark results.
+// Goals lists all goals.
 var Goals = []Goal{
 	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p50 ms", 2, false, true, ""},
 	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p99 ms", 6, false, true, ""},
@@ -100,8 +99,7 @@ var Goals = []Goal{
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured is the value or the ratio that is compared with the goal's bound. It is NaN if the goal was not
-	// measured.
+	// Measured is the value or ratio to compare with Bound, or NaN if the goal was not measured.
 	Measured stats.Summary
 	// File names the result file from which Measured was computed.
 	File string

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page, with one chart per metric. Each chart combines the rows of the result tables listed in
-// section.sheets.
+// section is a part of the page, with one chart per metric. Each chart combines the rows of all its sheets.
 type section struct {
 	title, text string
 	sheets      []string
@@ -159,8 +158,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each of the section's metrics that has data. axisTitle names the quantity that varies from
-// row to row, such as "keys". fileNames lists the result files that supplied the data.
+// charts returns a chart for each metric that has data, and the files that supplied the data. axisTitle names the
+// quantity that varies by row, such as "keys".
 func (s section) charts(files []*record.File) (charts []*chart, axisTitle string, fileNames []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

@@ -26,8 +26,7 @@ func Delete(key []byte, modRevision int64) *pb.TxnRequest {
 // CompactKey is the key through which kube-apiservers agree on which of them compacts.
 const CompactKey = "compact_rev_key"
 
-// Compactor returns the transaction with which a kube-apiserver claims the next compaction. It writes value to
-// CompactKey if that key still has the given version.
+// Compactor returns the transaction with which a kube-apiserver claims the next compaction.
 func Compactor(version int64, value []byte) *pb.TxnRequest {
 	key := []byte(CompactKey)
 	return &pb.TxnRequest{
