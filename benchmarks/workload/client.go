@@ -14,8 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
 )
 
-// The keys resemble Kubernetes keys. Each workload ([Load]) has its own key prefix, called a folder, so workloads do
-// not change each other's keys.
+// Each [Load] has its own key prefix, called a folder, so that loads do not change each other's keys.
 const (
 	// readKeys is the number of keys that Prepare puts.
 	readKeys = 10_000

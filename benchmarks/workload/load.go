@@ -63,8 +63,7 @@ var Grouped = []Load{
 	},
 }
 
-// groupedResources has one resource from each raft group. "configmaps" stands for the core group, which holds the keys
-// that no other group owns.
+// groupedResources has one resource from each raft group. "configmaps" is in core.
 var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
 // Large are loads with unusually large values, like a large config map or custom resource.
@@ -84,8 +83,7 @@ func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 // Population describes a set of keys that are spread over a number of resources.
 type Population struct {
 	Keys, ValueBytes int
-	// Resources is the number of resources, which are named Resource(0), Resource(1) and so on. If it is 0, all keys
-	// share the default resource.
+	// Resources is the number of resources. If it is 0, all keys share the default resource.
 	Resources int
 }
 
@@ -119,13 +117,12 @@ func (p Population) Loads() (putLoad, getLoad Load) {
 	return putLoad, getLoad
 }
 
-// Reads reports whether any of the loads is a read load. If so, the caller must first create the keys with Prepare.
+// Reads reports whether any of the loads reads keys, and so needs Prepare.
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
 
-// Full reports whether the load needs the full etcd API. kine cannot run such a load, because kine has no plain puts
-// and no serializable reads.
+// Full reports whether the load needs the full etcd API, which kine lacks.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders returns the prefixes of a load's keys.
@@ -148,8 +145,7 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements with the given comma-separated names. Error messages refer to an element by the given noun,
-// such as "load".
+// Pick returns the elements with the given comma-separated names. noun, such as "load", is for error messages.
 func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })

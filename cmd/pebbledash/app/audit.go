@@ -18,8 +18,7 @@ type audit struct {
 	webhook http.Handler
 }
 
-// openAudit opens the audit log if the flags enable it, and otherwise deletes any existing audit log. A failure is
-// logged and does not stop the member.
+// openAudit opens the audit log, or deletes it if auditing is disabled. A failure does not stop the member.
 func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}

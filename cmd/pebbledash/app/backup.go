@@ -127,8 +127,7 @@ func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, b
 	return open(ctx, cfg)
 }
 
-// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish. It retries the
-// lock every readLockPause.
+// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish.
 const (
 	readLockWait  = time.Minute
 	readLockPause = 100 * time.Millisecond
@@ -155,8 +154,7 @@ func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, 
 	return errors.Join(err, lock.Close())
 }
 
-// writeOut adds the --write-out flag to cmd, with formats[0] as its default. It also sets cmd.RunE to a function that
-// validates the flag and then calls run.
+// writeOut adds the --write-out flag, which defaults to formats[0], and makes cmd call run with the chosen format.
 func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -222,9 +220,7 @@ backup.`
 			return err
 		}
 		if len(ids) == 0 {
-			// Do not prune a repository that lists no backups, because Prune would delete every file in it. Those files
-			// may still be needed. For example, the manifests may be on an unmounted volume, or the repository may be
-			// an unfinished copy.
+			// Prune would delete every file, but the manifests may only be on an unmounted volume, or not copied yet.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

@@ -46,8 +46,7 @@ func reportOf(m *backup.Manifest) backupReport {
 	}
 }
 
-// spanReport describes a period that can be restored from the repository, or a gap between such periods. Programs parse
-// its JSON, so fields may only be added.
+// spanReport describes a restorable period or a gap. Programs parse its JSON, so fields may only be added.
 type spanReport struct {
 	Line      string `json:"line"`
 	ClusterID string `json:"cluster_id"`
@@ -55,8 +54,7 @@ type spanReport struct {
 	Covered bool `json:"covered"`
 	// From is the first point of a period. For a gap, it is the last restorable point before the gap.
 	From backup.Point `json:"from"`
-	// To is the last point of a period. For a gap between two periods, it is the first restorable point after the gap.
-	// For a gap at the end of a [backup.Line], it is the point at which the line ends, and cannot be restored.
+	// To is the last point of a period. For a gap, it is the next restorable point, or else the end of the line.
 	To backup.Point `json:"to"`
 }
 
@@ -136,8 +134,7 @@ func (r spanReport) row() []string {
 	if !r.Covered {
 		moments = "gap"
 	}
-	// Print the times with milliseconds, so that the user can pass them to --at. A less precise time might lie outside
-	// the period that can be restored.
+	// Print milliseconds. Users pass these times to --at, and a rounded time might not be restorable.
 	const layout = "2006-01-02T15:04:05.000Z"
 	return []string{
 		r.Line, r.ClusterID, moments, r.From.Time.UTC().Format(layout), r.To.Time.UTC().Format(layout),

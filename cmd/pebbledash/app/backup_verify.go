@@ -20,8 +20,7 @@ func scratchFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("scratch-dir", "", "Directory with room for a temporary, unencrypted copy of the store. (default $TMPDIR)")
 }
 
-// withScratch calls fn with a private temporary directory inside parent, and with a progress bar. totalBytes is the
-// amount of work at which the bar is full.
+// withScratch calls fn with a private temporary directory in parent, and a progress bar for totalBytes.
 func withScratch(cmd *cobra.Command, parent string, totalBytes int64, fn func(backup.Scratch, *progress) error) error {
 	dir, err := os.MkdirTemp(parent, "pebbledash-")
 	if err != nil {
@@ -161,8 +160,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The cluster was compacted at exactly p.Revision. A member, like etcd, then still hashes the versions
-				// that this compaction removed. The restored data lacks them, so the hashes cannot match.
+				// Like etcd, a member that was compacted at exactly p.Revision still hashes the compacted versions. The
+				// restored data lacks them.
 				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
 					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

@@ -2,12 +2,11 @@ package app
 
 import "time"
 
-// codeInterval is how often the program's code pages are dropped from memory. This is cheap, because the kernel reloads
-// the pages that are still needed in less than a millisecond.
+// codeInterval is how often code pages are dropped from memory. Reloading the needed ones takes under a millisecond.
 const codeInterval = time.Minute
 
-// startCodePageRelease periodically drops the program's code pages from memory. Startup alone loads 30 MiB of code
-// that is seldom used again, and would otherwise stay resident.
+// startCodePageRelease periodically drops the program's code pages from memory. Startup alone loads 30 MiB of code that
+// is seldom used again.
 func (s *memberServer) startCodePageRelease() {
 	p, err := ownProgram()
 	if err != nil {

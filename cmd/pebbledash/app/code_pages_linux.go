@@ -37,8 +37,7 @@ func ownProgram() (p program, err error) {
 	return p, file.Close()
 }
 
-// releasePages drops code and constants from the process's memory. Pages that are still needed are faulted in again
-// from the page cache.
+// releasePages drops code and constants from the process's memory. The kernel faults them in again on demand.
 func (p program) releasePages() error {
 	maps, err := os.Open("/proc/self/smaps")
 	if err != nil {
@@ -67,8 +66,7 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		name, rest, _ := strings.Cut(line, " ")
 		switch name {
 		case "Anonymous:", "Swap:":
-			// Skip a mapping that has modified pages. A debugger or kernel probe may have patched them, and dropping
-			// the pages from memory would undo the patch.
+			// Skip a mapping with modified pages. Dropping them would undo the patches of a debugger or kernel probe.
 			if constant && strings.TrimSpace(rest) != "0 kB" {
 				found, constant = found[:len(found)-1], false
 			}

@@ -26,9 +26,8 @@ import (
 // Exit codes.
 const (
 	exitFailed = 1
-	// exitUsage is the exit code for an invalid command line or configuration. It tells a service manager that a
-	// restart would fail too. The value is EX_USAGE from sysexits.h. The usual code 2 would be ambiguous, because a Go
-	// panic also exits with 2.
+	// exitUsage tells a service manager that the command line or configuration is invalid, so a restart would fail too.
+	// It is EX_USAGE rather than 2, which is also the code of a Go panic.
 	exitUsage = 64
 )
 
@@ -41,8 +40,8 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop. It is shorter than the 30 seconds after which Kubernetes kills a
-// pod. Only a stalled disk can delay the command this long, because all other waits have shorter timeouts.
+// stopLimit is how long the command may take to stop; Kubernetes kills a pod after 30 seconds. Only a stalled disk
+// delays the command this long.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.
@@ -106,8 +105,7 @@ alarm auth check compaction defrag del elect endpoint get lease lock make-mirror
 // runFunc runs the server until ctx is done. Production code uses Run, and tests substitute their own function.
 type runFunc func(context.Context, *options.CompletedConfig) error
 
-// NewCommand returns the server's command. The command builds a configuration from its flags and the given environment
-// variables. It then calls the given function with that configuration.
+// NewCommand returns the server's command, which calls run with the configuration from its flags and environ.
 func NewCommand(run runFunc, environ []string) *cobra.Command {
 	o := options.New()
 	var sections cliflag.NamedFlagSets

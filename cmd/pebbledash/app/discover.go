@@ -10,8 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// discover finds the members of a new cluster if the flags do not name them. It does nothing if this member already
-// has data.
+// discover finds the members of a new cluster if the flags do not name them.
 func (r *runner) discover(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
 	if !cfg.Discovery.Used() {
 		return nil

@@ -44,8 +44,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// Two records point to this member. Each record becomes a voter, but this member can run as only one
-					// of them. The other voter would never start.
+					// Each of the two records would become a voter, and one of those would never start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
 				}
@@ -66,11 +65,8 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of the two services, etcd-server-ssl and etcd-server. It fails if there are no
-// records at all.
-//
-// It also fails if either lookup returns an error other than "not found". Continuing with incomplete records could make
-// this member form a different cluster than the other members.
+// lookUpServices returns the SRV records of both services. One may have none, but any other lookup error is fatal: with
+// incomplete records, this member could form a different cluster than the others.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
 	var errs [2]error
@@ -79,8 +75,7 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		names[i] = strings.TrimSuffix(service.name+"-"+cfg.ServiceName, "-")
 		var answered string
 		answered, records[i], errs[i] = resolver.LookupSRV(ctx, names[i], "tcp", cfg.SRV)
-		// The resolver may have expanded cfg.SRV with its search list, for example "etcd" to "etcd.example.com.".
-		// Remember the full domain, so that the retry below can bypass the search list.
+		// The resolver may have expanded cfg.SRV with its search list. Keep the full domain for the retry below.
 		rooted, ok := strings.CutPrefix(strings.ToLower(answered), strings.ToLower("_"+names[i]+"._tcp."))
 		// A CNAME can lead to an unrelated domain, so accept only a domain that begins with cfg.SRV.
 		if ok && strings.HasPrefix(rooted, strings.ToLower(strings.TrimSuffix(cfg.SRV, "."))+".") {
@@ -94,9 +89,8 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// Of the lookups of etcd-server-ssl and etcd-server, one found records and the other failed. The resolver tries
-		// each domain in its search list, so the error may come from an unrelated domain. Retry in the domain that had
-		// the records.
+		// The error may come from an unrelated domain in the resolver's search list. Retry in the domain that had the
+		// other service's records.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+

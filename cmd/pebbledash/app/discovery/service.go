@@ -28,8 +28,8 @@ const registry = "/_etcd/registry/"
 // maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
-// maxWatch is the longest wait between two reads of the member list. The list is polled as well as watched, because a
-// watch stays silent if its server is cut off from the rest of the discovery service.
+// maxWatch is the longest wait between two reads of the member list. A watch alone is not enough, because it stays
+// silent on a partitioned server.
 const maxWatch = 30 * time.Second
 
 // service is one member's client of a discovery service.
@@ -93,8 +93,8 @@ func (s *service) join(ctx context.Context) (string, error) {
 	return "", err
 }
 
-// checkNames returns an error if several processes have registered under the same name. The cluster would treat them as
-// one member with several URLs, and they would all vote with the same member ID.
+// checkNames returns an error if several processes have registered under one name. They would all vote with the same
+// member ID.
 func checkNames(members []string) error {
 	seen := map[string]bool{}
 	for _, m := range members {
@@ -167,8 +167,7 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 	defer cancel()
 	timer := s.cfg.Clock.NewTimer(maxWatch)
 	defer timer.Stop()
-	// Run the watch in a goroutine, because Watch blocks if the server does not answer. Even then, this function must
-	// return after maxWatch.
+	// Watch blocks if the server does not answer, so run it in a goroutine.
 	go func() {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
