@@ -24,24 +24,21 @@ type Verified struct {
 	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
 	// backup.
 	EqualsChanges bool
-	// Segments is the number of [Segment] files that were applied. Reached is the revision that the restored data had
-	// afterwards.
+	// Segments is the number of segments that were applied. Reached is the resulting revision.
 	Segments int
 	Reached  int64
 	// Damage describes each problem that was found.
 	Damage []string
-	// Err is set if the check could not finish: the repository was unreadable, a prune removed the data, or the scratch
-	// directory was unusable. The backup may be intact.
+	// Err is set if the check could not finish. The backup may be intact.
 	Err error
 }
 
-// Check describes one unit of verification: a backup and the segments that follow it. The segments end at the next
-// backup, or at a [Hole] (a range of missing revisions).
+// Check is a backup to verify, with the segments that follow it up to the next backup or [Hole].
 type Check struct {
 	Plan *Plan
-	// next is the next backup, at which this Check's segments end. It is nil if they do not end at a backup.
+	// next is the backup at which the segments end, or nil.
 	next *Manifest
-	// hole is the range of missing revisions that follows the last revision of Check.Plan, or nil.
+	// hole is the Hole at which the segments end, or nil.
 	hole *Hole
 }
 
@@ -69,12 +66,10 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 	return checks
 }
 
-// Verify restores each backup into the scratch directory, checks its rows as "pebbledash verify" does, and compares its
-// hash with the expected ones (see [Verified]). It calls onResult for each backup. Verify returns an error only if ctx
-// ends.
+// Verify restores each backup into the scratch directory, checks its rows and its hash, and calls onResult. It returns
+// an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
-	// replayedHashes maps a backup's ID to its expected hash. The expected hash is computed by restoring the
-	// previous backup and applying the stored changes that follow it.
+	// replayedHashes maps a backup's ID to the hash reached by replaying changes onto the previous backup.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup
@@ -118,8 +113,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether the backup or a [Segment] file that c needs has been removed from the catalog. This can
-// happen during verification, because readers do not lock a repository in S3 against Prune.
+// wasPruned reports whether c's backup or one of its segments has been removed. This can happen in a bucket, where
+// readers take no lock.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
@@ -137,11 +132,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds h, a range of missing revisions, to v.Damage unless h is harmless. A hole is harmless if a compaction
-// caused it and a later backup exists.
-//
-// checkHole learns the cause from the first segment after the hole. It returns an error if it needs the cause but
-// cannot fetch that segment.
+// checkHole adds h to v.Damage, unless a compaction caused the hole and a later backup exists. It returns an error if
+// it cannot tell.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -12,13 +12,8 @@ import (
 // maxDepth limits the depth of a tree. A valid tree of this depth would not fit on any disk.
 const maxDepth = 40
 
-// Check validates the structure of a file of the given size, so that bbolt can read it safely. bbolt's own check is not
-// enough, because it trusts the lengths in the file. Check uses one bit of memory per page.
-//
-// It detects:
-//   - pages that are missing, of the wrong kind, or referenced twice
-//   - elements that exceed their page
-//   - unsorted keys.
+// Check validates the page structure and key order of a file, so that bbolt can read it safely. bbolt's own check is
+// not enough, because it trusts the lengths in the file. Check uses one bit of memory per page.
 func Check(r io.ReaderAt, size int64) error {
 	c := checker{r: r}
 	root, err := c.readMeta(size)
@@ -43,7 +38,7 @@ type checker struct {
 func (c *checker) readMeta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
-	// If page 0 is damaged, the page size is unknown. So look for page 1 at the offset of each usual page size.
+	// Try each usual page size, because page 0 may be damaged.
 	for _, at := range []int64{0, 1 << 10, 2 << 10, PageSize, 8 << 10, 16 << 10, 32 << 10, 64 << 10} {
 		b := make([]byte, headerLen+metaLen)
 		if _, err := c.r.ReadAt(b, at); err != nil {
@@ -72,8 +67,7 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take marks a page and its overflow pages as seen, and returns their content. It reads the overflow pages only as far
-// as they hold keys and values, so the result can be shorter than the pages.
+// take marks a page and its overflow pages as seen, and returns their content. It may omit the unused tail.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)
@@ -106,8 +100,7 @@ func (c *checker) take(id uint64) ([]byte, error) {
 	return b, nil
 }
 
-// usedBytes returns how many bytes of the page b are in use: the element headers, and the keys and values that they
-// refer to.
+// usedBytes returns how many bytes of the page b are in use.
 func usedBytes(b []byte) uint64 {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen

@@ -41,12 +41,10 @@ const (
 	maxWaste = 16
 )
 
-// Layout describes a bbolt file before it is written: its number of pages, and the position of its root. [Plan]
-// computes it.
+// Layout describes a bbolt file before it is written. [Plan] computes it.
 type Layout struct {
 	root uint64
-	// namesPage is the first page of the top-level tree, which lists the buckets by name. That tree is the last part of
-	// the file, after the buckets and any padding.
+	// namesPage is the first page of the tree of bucket names, which comes last in the file.
 	namesPage uint64
 	pages     uint64
 }
@@ -134,9 +132,8 @@ func (w *Writer) Set(key, value []byte) error {
 // maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
 const maxReserveKey = 512
 
-// Reserve sets aside enough pages for all rows of the current bucket, so that the dry run ([Plan]) need not produce the
-// rows. It fails outside Plan. The arguments are the number of rows, the total size of their keys and values, and the
-// maximum key length.
+// Reserve sets aside pages for all rows of the current bucket, so that the rows need not be produced during [Plan]. It
+// fails outside Plan. bytes is the total size of the keys and values.
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -145,15 +142,13 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// used is the minimum number of bytes that rows occupy in a leaf page: the page size, minus the fraction that may
-	// stay empty, minus a header.
+	// used is the minimum number of bytes that rows occupy in a leaf page.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	// Add one page to round up, and one because the last leaf may be almost empty.
 	leaves := total/used + 2
 	w.next += leaves
-	// Reserve the branch pages, level by level. Assume that a page holds one element less than its capacity, because
-	// Writer.push moves the last element of a full page to the next page.
+	// Reserve the branch pages. Each holds one element less than fits, because push moves the last to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -162,8 +157,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row whose value is size bytes long. The callback appendValue must append the value to dst. During
-// Plan, the callback is not called. Put never retains the callback.
+// Put adds a row. appendValue must append the value, of size bytes, to dst. It is not called during Plan, and is never
+// retained.
 func (w *Writer) Put(key []byte, size int, appendValue func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
@@ -188,8 +183,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit, start a new leaf only if the current leaf is nearly full. Otherwise extend the current
-	// leaf with overflow pages, so that its free space is not wasted.
+	// Start a new leaf only if the current one is nearly full. Otherwise let it overflow, to avoid wasting space.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -255,8 +249,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// The page is full, so e starts a new page. A branch page needs two elements (minBranch), but e might be the
-		// last to arrive. So the new page borrows the last element of the old page, which has more than it needs.
+		// Start a new page with the last element of the full one. A branch needs two elements, and e may be the last to
+		// arrive.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -270,10 +264,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the tree's remaining pages, resets the tree, and returns its root page.
-//
-// endPage serves to use up pages that were reserved but not needed: the root is written last, and is padded to end just
-// before endPage. Pass 0 for no padding.
+// finish writes the tree's remaining pages, resets the tree, and returns its root page. If endPage is not 0, the root
+// is padded up to that page.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -370,8 +362,7 @@ func (w *Writer) writeMeta(l Layout, page uint64) {
 	for _, v := range [...]uint32{magic, version, PageSize, 0} {
 		w.buf = binary.LittleEndian.AppendUint32(w.buf, v)
 	}
-	// The last field is the transaction ID. Of the two meta pages, bbolt reads the one with the greater ID. Use the
-	// page number as the ID.
+	// The page number serves as the transaction ID. bbolt reads the meta page with the greater ID.
 	for _, v := range [...]uint64{l.root, 0, freelistPage, l.pages, page} {
 		w.buf = binary.LittleEndian.AppendUint64(w.buf, v)
 	}
@@ -390,7 +381,7 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes zeros up to the start of page w.next. The caller has just written size bytes, starting at the given page.
+// pad writes zeros up to page w.next. The caller has just written size bytes at the given page.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

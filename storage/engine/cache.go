@@ -7,18 +7,14 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// These constants control the size of the block cache. [Cache.Fit] keeps the cache small unless misses are frequent,
-// for two reasons:
-//   - A large cache would fill up with blocks that are read only once, such as the blocks of old versions.
-//   - A miss costs only a few microseconds, because the operating system also caches the files.
+// [Cache.Fit] keeps the block cache small unless misses are frequent. A large cache would fill with blocks that are
+// read only once, and a miss is cheap because the operating system caches the files too.
 const (
-	// maxHoldGrowth is the number of bytes by which the cache may grow while Cache.LimitGrowth is in effect. If it were
-	// 0, an empty cache could not store any blocks during that time.
+	// maxHoldGrowth is how many bytes the cache may gain under LimitGrowth. It lets an empty cache store some blocks.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum number of bytes by which each step of shrinkLocked lowers the cache's size limit.
 	evictionStep = 1 << 20
-	// The cache doubles in size if it is filling up and has more than busyMisses misses per second. At that rate, the
-	// misses cost about 1% of a CPU.
+	// busyMisses is the number of misses per second above which the cache may double. They cost about 1% of a CPU.
 	busyMisses = 2000
 	// If misses stay at or below calmMisses per second for calmTime, the cache shrinks by a quarter.
 	calmMisses = 200
@@ -38,8 +34,7 @@ type Cache struct {
 	memTables int64
 	// holders is the number of LimitGrowth calls whose release function has not been called yet.
 	holders int
-	// sizeBeforeHold is the cache's size when LimitGrowth took effect. The cache may still grow by maxHoldGrowth. It
-	// shrinks back to sizeBeforeHold when Cache.holders drops to 0.
+	// sizeBeforeHold is the cache's size when LimitGrowth took effect.
 	sizeBeforeHold int64
 	// unreserve releases the part of Pebble's cache that limitLocked has reserved. Reserving capacity is how
 	// limitLocked shrinks the cache.
@@ -73,8 +68,8 @@ func (c *Cache) limitLocked(bytes int64) {
 	c.unreserve = c.blocks.Reserve(int(max(c.blocks.MaxSize()-bytes, 0)))
 }
 
-// LimitGrowth limits the cache's growth to a small amount until release is called. Use it for a full scan, which reads
-// each block only once.
+// LimitGrowth keeps the cache near its current size until release is called. Use it for a full scan, which reads each
+// block only once.
 func (c *Cache) LimitGrowth() (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -86,8 +81,7 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// No scan is running any more. Shrink the cache to its size before the scans. Otherwise repeated full scans
-			// would fill the cache.
+			// Shrink back, or repeated scans would fill the cache.
 			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}
@@ -96,8 +90,7 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Pebble has one limit for blocks and memtables together, and c.memTables only estimates the memtables' part. So
-	// start with the sum of both parts, and lower the limit in steps until enough blocks are evicted.
+	// Lower the limit in steps. It also covers the memtables, whose size is only an estimate.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)
@@ -125,8 +118,7 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	case c.holders > 0:
 		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// Grow only if the cache is filling up. Misses alone are not enough: LSM compactions also cause misses, but
-		// they add no blocks to the cache, so a larger cache would not help them.
+		// Grow only if the cache is filling up. LSM compactions cause misses too, but add no blocks.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}

@@ -2,12 +2,10 @@ package engine
 
 import "fmt"
 
-// Checkpoint copies db to dir, on the same file system, without blocking writers. It does not flush, so recent batches
-// may be missing. The copy has the batches in commit order, without gaps, at least up to the start of db's last flush.
+// Checkpoint copies db to dir, on the same file system, without blocking writers. Tables are hard-linked. The copy
+// holds a prefix of the committed batches, and may lack those that are not flushed yet.
 //
-// Tables are hard-linked, so they take no extra space until db deletes the originals.
-//
-// REQUIRES: dir does not exist. db has no write-ahead log (the log would be copied too).
+// REQUIRES: dir does not exist, and db has no write-ahead log.
 func Checkpoint(db *DB, dir string) error {
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()

@@ -12,8 +12,8 @@ import (
 // closeTimeout limits the wait for a damaged database to close. Closing a failed database can block forever.
 const closeTimeout = 10 * time.Second
 
-// ErrStillOpen means that a damaged database has not closed. It might still create or delete files under its path, so
-// no new database must be opened there.
+// ErrStillOpen means that a damaged database has not closed. It might still change its files, so its directory must not
+// be reused.
 var ErrStillOpen = errors.New("engine: the damaged database did not close; the member's next start begins a new one")
 
 // IsBroken reports whether an error from opening a database means that a file is corrupt, missing or of the wrong size.

@@ -12,20 +12,16 @@ import (
 
 // DB is an open Pebble database.
 //
-// Open every read view through DB, so that the view never sees a half-finished Replace. A view opened directly in
-// Pebble could miss the replaced rows, or mix old rows with later writes. A Replace does not affect views that are
-// already open.
+// Open every read view through DB. A view opened directly in Pebble could see a half-finished [Replace].
 type DB struct {
 	pebble *pebble.DB
 	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
 
-	// replaceMu keeps Replace from running during NewFileIters or Checkpoint, which both take the read lock. No other
-	// lock is taken under replaceMu.
+	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
-	// replaceState describes the running Replace, or points to a zero [replacement] if none is running. The pointer is
-	// never nil, and changes whenever a Replace begins or ends. To detect a concurrent Replace without a lock, a reader
-	// loads the pointer before and after it opens a view.
+	// replaceState describes the running Replace. The pointer is never nil. It changes whenever a Replace begins or
+	// ends, so readers can detect one without a lock.
 	replaceState atomic.Pointer[replacement]
 }
 
@@ -59,8 +55,7 @@ func (d *DB) replace(lower, upper []byte, fn func() error) error {
 	return fn()
 }
 
-// NewIter opens an iterator. If [Replace] is running on a range that overlaps the iterator's bounds, NewIter waits for
-// it to finish.
+// NewIter opens an iterator. It waits for any [Replace] that overlaps the bounds.
 func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	for {
 		before := d.replaceState.Load()
@@ -78,8 +73,8 @@ func (d *DB) NewIter(o *IterOptions) (*Iterator, error) {
 	}
 }
 
-// Get returns the value of a key, or ErrNotFound. The value is valid until closer is closed. If [Replace] is running on
-// a range that contains the key, Get waits for it to finish.
+// Get returns the value of a key, or ErrNotFound. The value is valid until closer is closed. Get waits for any
+// [Replace] that covers the key.
 func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	for {
 		before := d.replaceState.Load()

@@ -54,16 +54,12 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they are spread over more than this many blob files. [Open] raises this
-	// limit if the memtables are small.
-	//
-	// Lowering the limit from 80 to 20 doubles the database's CPU time under sustained puts of 1 KiB. A lower limit
-	// would not speed up range reads: each blob file is sorted by key, so a range read goes through it in order anyway.
+	// Rewrite the values of a key range once they span more than this many blob files. A limit of 20 would double the
+	// CPU time under sustained 1 KiB puts, and would not speed up range reads.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
-	// Wait before rewriting a recently created blob file. The next MVCC compaction comes within minutes, and may free
-	// most of the file's values.
+	// Leave new blob files alone, because the next MVCC compaction may free most of their values.
 	RewriteMinimumAge: 5 * time.Minute,
 }
 
@@ -72,15 +68,14 @@ const (
 	//   - An LSM compaction starts after about unsortedBytes have been flushed.
 	//   - Writes stall while about unsortedBytes of memtables wait to be flushed.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound Config.runs, the number of memtable flushes after which an LSM compaction starts. Until
-	// that compaction, each flush adds a sorted run that reads must visit.
+	// minRuns and maxRuns bound Config.runs. Reads must visit every sorted run.
 	minRuns, maxRuns = 4, 16
 )
 
 // runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
 func (c *Config) runs() int {
-	// Small memtables are flushed more often, so let more flushes pile up before an LSM compaction. With a fixed count,
-	// 8 MiB memtables caused 1.3 times the disk writes of 32 MiB memtables (measured with 1 KiB puts).
+	// Let more flushes pile up if memtables are small. With a fixed count, 8 MiB memtables cause 1.3 times the disk
+	// writes of 32 MiB ones.
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -90,8 +85,7 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS FS
-	// Log enables the write-ahead log. If Log is false, a crash loses the unflushed batches. The batches that
-	// survive are always a prefix of the committed ones.
+	// Log enables the write-ahead log. Without it, only a flushed prefix of the committed batches survives a crash.
 	Log bool
 	// CacheBytes bounds the block cache, if Cache is nil.
 	CacheBytes int64
@@ -109,10 +103,9 @@ type Config struct {
 	// Stalls, if not nil, keeps track of Pebble's write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
-	// Fatal is called when the disk has failed and the database cannot continue. It is required, and must not block.
+	// Fatal is called when the disk has failed. It is required, and must not block.
 	//
-	// A commit that is in progress at the time of the failure is not durable, and must not be acknowledged. The
-	// committing goroutine exits after Fatal returns.
+	// A commit in progress is then not durable, and must not be acknowledged. Its goroutine exits after Fatal returns.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
@@ -121,8 +114,8 @@ type Config struct {
 
 // Open opens the database, or creates an empty one.
 //
-// NB: after a disk failure, Close might never return (see [failStop]). The directory then stays locked until the
-// process ends. It also stays locked if the disk fails during Open.
+// NB: after a disk failure, even one during Open, the directory may stay locked until the process ends. Close might
+// never return (see [failStop]).
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")
@@ -145,8 +138,7 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
 	}
-	// WithFSDefaults makes Pebble detect slow disk operations until the database is closed. Without this call,
-	// Pebble detects them only if opts.FS is nil.
+	// Without this call, Pebble detects slow disk operations only if opts.FS is nil.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
 	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
@@ -163,8 +155,7 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may queue ingested tables for a later flush, and report success at once. Without a write-ahead log the
-	// queued tables would not be durable, so disable the queueing in that case.
+	// Pebble may queue ingested tables for a later flush. That is not durable without a write-ahead log.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
@@ -199,8 +190,8 @@ func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
 	}
 }
 
-// maxBackgroundErrors limits consecutive errors of flushes and LSM compactions. At the limit, the database fails.
-// Pebble itself would retry forever without a pause, even on a full or missing disk.
+// maxBackgroundErrors is how many flushes and LSM compactions may fail in a row before the database fails. Pebble would
+// retry forever, without a pause.
 const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {

@@ -30,8 +30,7 @@ type failStop struct {
 	openErr chan error
 	// opening is set while Open runs.
 	opening atomic.Bool
-	// mu is held while a failure is reported, so that Open cannot finish at the same time. No other lock is taken while
-	// mu is held.
+	// mu keeps Open from finishing while a failure is reported. No other lock is taken under it.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
@@ -53,11 +52,10 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like [failStop.fail], but also turns later deletions of files into no-ops. It is for errors that Pebble
-// itself treats as fatal. After other errors, Pebble can still remove partly written tables from a full disk.
+// abort is like fail, but also stops the deletion of files. It is only for errors that Pebble treats as fatal. After
+// other errors, Pebble should still remove partial tables from a full disk.
 func (fs *failStop) abort(err error) {
-	// A running LSM compaction may still finish and delete its input tables. But a restart may use an older manifest,
-	// which still needs those tables.
+	// A running LSM compaction could still delete its inputs, which a restart from an older manifest needs.
 	fs.aborted.Store(true)
 	fs.fail(err)
 }
@@ -89,8 +87,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check handles the error of a file operation. The error is fatal if alwaysFatal is set, or if Open has not
-// returned yet. For a fatal error, check calls fs.fail and blocks forever. Otherwise it returns err.
+// check returns err unless it is fatal, in which case check reports it and blocks forever. During Open, all errors are
+// fatal.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
@@ -102,8 +100,7 @@ func (fs *failStop) check(err error, alwaysFatal bool) error {
 // Create implements FS.
 func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if fs.failed.Load() {
-		// Once the database has failed, block forever. If Create returned an error instead, Pebble would retry the
-		// failing flush in a tight loop.
+		// Block forever. An error would make Pebble retry the flush in a tight loop.
 		select {}
 	}
 	f, err := fs.FS.Create(name, category)
@@ -141,8 +138,7 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// alwaysFatal is set if an I/O error on this file is fatal at any time, and not only while the database is being
-	// opened.
+	// alwaysFatal is set if an I/O error is fatal even after Open.
 	alwaysFatal bool
 }
 

@@ -32,8 +32,7 @@ func NewMem() *MemFS { return vfs.NewMem() }
 // power.
 func NewCrashableMem() *MemFS { return vfs.NewCrashableMem() }
 
-// SpaceLeft returns the free and the total bytes of dir's file system. ok is false if the file system does not report
-// them.
+// SpaceLeft returns the free and the total bytes of dir's file system. ok is false if they are unknown.
 func SpaceLeft(fs FS, dir string) (left, total uint64, ok bool, err error) {
 	usage, err := fs.GetDiskUsage(dir)
 	if errors.Is(err, vfs.ErrUnsupported) {

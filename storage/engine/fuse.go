@@ -9,15 +9,13 @@ import (
 // Fuse keeps the process running when an optional database fails. After the failure, every call of Do returns
 // an error. Unlike a Guard, a Fuse is safe for concurrent use.
 type Fuse struct {
-	// onFailure converts the database's first failure into the error that Do and Err return from then on.
 	onFailure func(error) error
 	blowing   atomic.Bool
 	blown     chan struct{}
 	err       error // valid once the channel Fuse.blown is closed
 }
 
-// NewFuse returns a new [Fuse]. When the database first fails, the Fuse passes the database's error to onFailure. From
-// then on, Do and Err return the error that onFailure returned.
+// NewFuse returns a new [Fuse]. onFailure converts the database's first failure into the error that Do and Err return.
 func NewFuse(onFailure func(error) error) *Fuse {
 	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
 }

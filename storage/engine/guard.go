@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// Guard protects a program from damaged databases. When Pebble finds damage, it may panic or end the calling
-// goroutine. A Guard turns either into an error.
+// Guard turns a panic or runtime.Goexit into an error. Pebble may cause either when it finds damage.
 type Guard struct{ fatal chan error }
 
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.
@@ -20,8 +19,7 @@ func (g *Guard) Fatal(err error) {
 	}
 }
 
-// Do calls fn on a new goroutine, and returns fn's error. A panic or runtime.Goexit in fn becomes an error too. Do is
-// not safe for concurrent use.
+// Do calls fn on a new goroutine, and returns its error or the database's failure. Do is not safe for concurrent use.
 func (g *Guard) Do(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {

@@ -25,8 +25,7 @@ import (
 // MaxSuffix is the maximum number of bytes that [AppendVersion] appends to a key, including the 0x00 terminator.
 const MaxSuffix = 14
 
-// AppendPrefix turns key into an engine key without a version, by appending the 0x00 terminator. The result sorts
-// before every version of the same key.
+// AppendPrefix turns key into an engine key without a version. The result sorts before every version of key.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }
 
 // AppendVersion appends the 0x00 terminator and the revision {main, sub} to key. REQUIRES: main > 0, 0 <= sub < 1<<32.

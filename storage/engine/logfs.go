@@ -37,8 +37,8 @@ type preallocFile struct{ vfs.File }
 
 // Preallocate implements File.
 func (f *preallocFile) Preallocate(offset, length int64) error {
-	// Extend the file now. Otherwise each sync would also have to journal a new file length, which takes a third of the
-	// sync's time. The unused tail is harmless: Pebble reads zeros as the end of a log.
+	// Extend the file now, or each sync spends a third of its time journaling the new length. Pebble reads the trailing
+	// zeros as the end of the log.
 	if err := fallocate(f.Fd(), offset, length); err != nil {
 		return f.File.Preallocate(offset, length)
 	}
