@@ -13,8 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/record"
 )
 
-// A manifest is the log of a database's files. Its first record lists all files. Each flush and LSM compaction appends
-// an edit: a record of the files that were added and deleted.
+// A manifest is a log of edits, each of which adds and deletes files of a database.
 //
 // These are the tags of an edit's fields, as Pebble 2.1.7 writes them (internal/manifest/version_edit.go). Numbers are
 // varints. A string is preceded by its length.
@@ -64,8 +63,7 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// backing is the number of the physical file that contains a virtual sstable. It is valid only if the table is
-		// virtual (tableField.isPart).
+		// backing is the number of the file that contains a virtual table. It is valid only if isPart is set.
 		backing uint64
 		isPart  bool
 		// field is the encoded field, with its tag.
@@ -78,11 +76,8 @@ type (
 	}
 )
 
-// shortManifest reads a Pebble manifest, which logs the addition and deletion of files. It returns an equivalent
-// manifest that lists only the live files.
-//
-// The shorter manifest saves memory in Open. Pebble loads the metadata of every file in a manifest, even of
-// deleted files, and needs ten times the manifest's size to do so.
+// shortManifest reads a manifest, and returns an equivalent one that lists only the live files. This saves memory in
+// Open, where Pebble needs ten times the manifest's size.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
@@ -187,8 +182,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 	return nil
 }
 
-// apply applies a manifest edit to the list of files. It returns an error for an edit that Pebble would refuse, or
-// would not write.
+// apply applies an edit to l. It fails for an edit that Pebble would refuse, or would not write.
 func (l *listing) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
@@ -203,8 +197,7 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		// An edit can replace a blob file: it adds a file with the same ID and a new file number, and deletes the old
-		// file. Compare the file numbers, so that the replacement is kept.
+		// Keep the blob file if this edit has replaced it under the same ID.
 		if have.number == b.number {
 			delete(l.blobs, b.id)
 		}
@@ -237,7 +230,7 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether sstable t has a file of its own, or is a virtual sstable whose backing file is in l.backings.
+// backed reports whether t has a file of its own, or a listed backing file.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart

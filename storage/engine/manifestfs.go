@@ -10,14 +10,10 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is the size above which Pebble may start a new manifest. It is not a hard limit: Pebble also waits
-	// until the manifest has recorded as many changes as the database has files.
-	//
-	// The value is low because Open reads the whole manifest, and each checkpoint copies it. With Pebble's default of
-	// 128 MiB, Open can take 1.2 GB of memory and 20 s.
+	// manifestBytes is a soft limit on the size of a manifest. It is low because Open reads the whole manifest, and
+	// each checkpoint copies it. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size at or above which Open shortens a manifest (see shortManifest). Earlier releases
-	// may have left such long manifests, because they used Pebble's default size limit.
+	// longManifest is the size from which Open shortens a manifest. Earlier releases may have left such manifests.
 	longManifest = 4 * manifestBytes
 )
 
@@ -29,8 +25,7 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once Pebble has opened the database. Until then, [shortManifestFS.Open] shortens long manifests to
-	// speed up the start. Afterwards the manifest is read only for checkpoints, which need its real length.
+	// opened is set once the database is open. Shortening then stops, because checkpoints need the real manifest.
 	opened atomic.Bool
 }
 

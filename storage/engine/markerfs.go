@@ -10,14 +10,11 @@ import (
 // manifest and format version.
 const markerPrefix = "marker."
 
-// markerFS is a file system that syncs the directory before it creates or removes a Pebble marker file.
+// markerFS is a file system that syncs the directory before it creates or removes a marker.
 //
-// A marker names the current manifest. To switch manifests, Pebble 2.1.7 creates the manifest, creates its marker, and
-// removes the old marker. It syncs the directory only at the end, so the disk may reorder these steps (Pebble's issue
-// 5825). A power loss could then leave:
-//
-//   - a marker that names a missing manifest, so that the database does not open;
-//   - no marker at all, so that Pebble creates an empty database.
+// When Pebble 2.1.7 switches manifests, it syncs the directory only at the end (Pebble's issue 5825). A power loss
+// could leave a marker that names a missing manifest. It could also leave no marker, and Pebble would then create an
+// empty database.
 //
 // markerFS is used as a pointer, because Pebble compares FS values with ==.
 type markerFS struct{ vfs.FS }

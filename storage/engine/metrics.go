@@ -63,8 +63,7 @@ func (s *Stalls) SlowDisk() {
 	}
 }
 
-// Collector converts Pebble's Metrics to Prometheus metrics, for any number of databases. The caller fetches the
-// Metrics and passes them in, so one fetch can serve other purposes too.
+// Collector converts Pebble's Metrics to Prometheus metrics, for any number of databases.
 type Collector struct {
 	all []metricDef
 	// levels holds the metrics that exist per LSM level.

@@ -17,9 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use large files. With the default of 2 MiB, a flush makes many small blob files. Pebble rewrites values that are
-	// spread over too many blob files (see valueSeparation). So with the default, Pebble writes 1.2 times as much to
-	// disk.
+	// Use large files. The default of 2 MiB spreads values over too many blob files (see valueSeparation), and causes
+	// 1.2 times the disk writes.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -34,8 +33,8 @@ func setTableOptions(opts *pebble.Options) {
 	}
 }
 
-// packedBlockBytes is the block size for Config.Packed. Large blocks compress well, because they hold many similar
-// objects: a day of history shrinks 20-fold. In exchange, reading one row decompresses a whole block.
+// packedBlockBytes is the block size for Config.Packed. Large blocks compress history 20-fold, but reading one row
+// decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
 // pack sets the options for a database with Config.Packed. They select strong compression, and avoid LSM compactions.
@@ -72,8 +71,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// Pebble can store a key's older versions apart from the newest one, in "value blocks". Disable this feature if
-	// Config.Packed is set, because the versions compress better when they are together.
+	// A key's versions compress better together, but value blocks would store the older ones apart.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -111,8 +109,7 @@ func (t *TableWriter) Close() error {
 // REQUIRES: all keys in the files are in [lower, upper), and nothing writes to that range. Neither lower nor
 // upper has a version suffix.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Flush to make earlier commits durable. This also avoids a stall: if a memtable still had rows of the range, the
-	// ingest would block all commits while flushing that memtable.
+	// Make earlier commits durable. Without this flush, the ingest might also block all commits while it flushes.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
 	}

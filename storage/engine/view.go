@@ -11,14 +11,11 @@ import (
 // Range is the key range [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin is how long Pebble waits for a regular flush before it forces one for NewFileIters. It must not be zero,
-// which Pebble takes as no deadline.
+// flushWithin is how long NewFileIters waits before it forces a flush. Zero would mean forever.
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper). The iterator pins only files and no memtables, so it may be kept
-// for hours. NewFileIter blocks until the rows that the iterator sees have been flushed.
-//
-// An ordinary iterator also pins memtables, which can add up to several times Config.MemTableBytes.
+// NewFileIter returns an iterator over [lower, upper) that pins no memtables, so it may be kept for hours. NewFileIter
+// blocks until the rows have been flushed.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {
@@ -33,8 +30,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Make [Replace] wait while the read view is open. Pebble panics if the view's rows are replaced while they are
-	// still in a memtable.
+	// Pebble panics if the view's rows are replaced while they are still in a memtable.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

@@ -12,10 +12,8 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 type maxAnswerKey struct{}
 
 // WithMaxAnswer limits the size of the keys and values in an answer. A request that exceeds the limit fails with
-// ErrAnswerTooLong.
-//
-// For a write, the limit prevents an answer that would be too long to deliver. For a read, the error tells the caller
-// to switch to streaming. Sorted or filtered reads cannot be streamed, so they are exempt.
+// ErrAnswerTooLong. If it is a read, the caller should stream it instead. Sorted or filtered reads cannot be streamed,
+// so they are exempt.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
@@ -28,8 +26,7 @@ func MaxAnswer(ctx context.Context) int {
 
 type repeatKey struct{}
 
-// WithRepeat returns a context that marks a read as a retry. Caches check [IsRepeat], so that they do not count two
-// misses for one request.
+// WithRepeat marks a read as a retry, so that caches do not count two misses for one request.
 func WithRepeat(ctx context.Context) context.Context {
 	return context.WithValue(ctx, repeatKey{}, true)
 }

@@ -9,17 +9,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A request may delete any number of keys. Its evaluation must still be short, because other requests wait for it. So
-// evaluation deletes at most Limits.Listed keys one by one. A larger delete is logged as a range or a lease
-// (mvcc.BulkDelete). It still needs the number of its keys, so they are counted outside of evaluation:
+// A delete of more than Limits.Listed keys becomes a bulk delete, which needs the number of its keys. Counting them
+// during evaluation would hold up other requests, so:
 //
-//  1. Do returns an UncountedError. The request had no effect.
-//  2. The caller counts the keys (UncountedError.Count) while the group serves other requests. It
-//     then retries with the counts in the context.
-//  3. Evaluation corrects the counts for any changes made meanwhile, and produces the BulkDelete.
+//  1. Do returns an UncountedError.
+//  2. The caller counts the keys while the group serves other requests, and retries with the counts.
+//  3. Evaluation corrects the counts for any changes made meanwhile.
 //
-// If too much has changed meanwhile, the request starts over. The next count usually reads only those changes, so it is
-// faster and falls less far behind. Later attempts also tolerate more changes (keyCount.recountLimit).
+// If too much has changed, the request starts over. The next count is faster, because it usually reads only the
+// changes.
 
 // UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
 // Count, and retry with the resulting counts.
@@ -32,16 +30,14 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// Selected holds the number of keys, and the revision at which they were counted. Selected.At is 0 until the keys
-	// have been counted.
+	// Selected holds the count and its revision. Selected.At is 0 until the keys have been counted.
 	mvcc.Selected
 	// attempts is the number of times that UncountedError.Count has counted these keys.
 	attempts int
 }
 
-// recountLimit returns how many changes a bulk delete tolerates between the counting of its keys and its evaluation.
-// If there are more changes, the keys must be counted again. The limit grows after repeated attempts, so that a steady
-// stream of writes does not starve the delete.
+// recountLimit returns how many changes may occur before the keys must be counted again. It grows with repeated
+// attempts, so that steady writes do not starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -52,8 +48,7 @@ type selectionID struct {
 	group mvcc.GroupID
 	lease int64
 	start string
-	// end is the span's end key, or "\x00" if the span has no upper bound. This is unambiguous, because no bounded span
-	// ends at "\x00".
+	// end is "\x00" if the span has no upper bound. No bounded span ends there.
 	end string
 }
 
@@ -80,8 +75,8 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the keys that the failed request would delete. Pass the result to the retry with [Counts.With]. If ctx
-// carries counts from an earlier attempt, Count keeps those that need no update.
+// Count counts the keys that the request would delete. The result includes any earlier counts in ctx. Pass it to the
+// retry with [Counts.With].
 func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
@@ -99,8 +94,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether a group could not count the keys that the request deletes, because the group was applying a
-// large write or a compaction. If so, the caller should pause before it retries the request.
+// Unsettled reports whether a large write or a compaction kept a group from counting its keys. If so, the caller should
+// pause before it retries.
 //
 // REQUIRES: counts is the result of u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -118,31 +113,24 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the maximum number of changes that request.recount examines to update an earlier count of keys.
-	// If there are more changes, the caller must count the keys again. The limit grows after repeated attempts (see
-	// recountLimit).
+	// maxRecounted is the initial value of [keyCount.recountLimit].
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan that finds the keys to delete, by the number of times that the scan checks its
-	// context. There is one check every 1024 rows, so the scan gives up after about 17,000 rows (see boundedContext). A
-	// limit on the keys found would not be enough, because the scan may have to skip many deleted keys that are still
-	// on disk.
+	// maxScanChecks stops the scan for keys to delete after about 17,000 rows: a scan checks its [boundedContext] every
+	// 1024 rows. Limiting the keys found is not enough, because the scan may skip many deleted keys.
 	maxScanChecks = 16
 )
 
 // errMany means that there are too many keys to delete one by one.
 var errMany = errors.New("evaluate: too many keys to delete one by one")
 
-// listAllowance returns how many more keys the request may delete individually instead of by a BulkDelete. It returns
-// -1 if there is no limit.
+// listAllowance returns how many more keys the request may delete one by one, or -1 if there is no limit.
 func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Limits.Listed is the number of keys that a log entry may name, and each change so far has used up one of them.
-	// But allow a few keys even beyond that limit. Otherwise every further range, however small, would become a
-	// BulkDelete.
+	// Allow a few keys beyond the limit, or every further range, however small, would become a bulk delete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
@@ -160,8 +148,8 @@ func (c *boundedContext) Err() error {
 	return c.Context.Err()
 }
 
-// mustList reports whether the keys in span must be deleted one by one instead of by a bulk delete. That is the
-// case if the request also changes a key in span, or already has maxBulk bulk deletes.
+// mustList reports whether the keys in span must be deleted one by one: the request also changes one of them, or has
+// too many bulk deletes.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -179,8 +167,7 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst checks whether keys must be counted before the transaction can run, as for a DeleteRange of many keys. If
-// so, it returns one [*UncountedError] that lists all missing counts.
+// countFirst returns one [*UncountedError] for all the counts that the transaction lacks, or nil if it lacks none.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -224,9 +211,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk bulk-deletes the keys that match sel, and returns their number. It does not count them itself, because
-// that would be too slow here. Instead, the first attempt deletes nothing and returns an [*UncountedError]. The caller
-// of [stage.Do] then counts the keys, and retries with the counts.
+// deleteBulk bulk-deletes the keys that match sel, and returns their number. It returns an [*UncountedError] if they
+// must be counted first.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.lookUpCounts(sel)
 	if err != nil {
@@ -242,10 +228,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts finds the number of keys that sel matches in each store. It does not scan the keys, but relies on the
-// counts that the caller of Do passes when it retries the request. lookUpCounts returns two lists:
-//   - the counts that are missing or too old. The request must ask for them with an [*UncountedError].
-//   - a BulkDelete for each store that is known to have matching keys, in key order.
+// lookUpCounts looks up how many keys sel matches in each store. need lists the counts that are missing or too old.
+// found has a BulkDelete for each store with matching keys, in key order.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -267,10 +251,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount stores in c the number of keys that a bulk delete removes, without scanning them all. It starts from the
-// count of an earlier attempt at the request, and adjusts that count for later changes.
-//
-// If the earlier count is missing or cannot be adjusted, ok is false and the caller must count the keys again.
+// recount sets c to the count from an earlier attempt, corrected for later changes. If ok is false, the keys must be
+// counted again.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -287,8 +269,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Find the keys that changed since the count. Look at the changes in flight first, and at the store second. A
-	// change that is applied in between then shows up at least once (see workingState.scan).
+	// Find the keys that changed since the count. Read the changes in flight before the store, or a change applied in
+	// between would be missed.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -312,8 +294,7 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// Cache the count for the rest of the request. The count cannot become stale: a request that also changes a key in
-	// the range deletes the range key by key instead (see mustList).
+	// The count stays valid, because the request makes no other change in the range (see mustList).
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -341,8 +322,8 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete removes the version of key that was written at revision mod.
-// Some bulk deletes remove only the keys of one lease. For those, it calls readHead to learn the key's lease.
+// deletedInBulk reports whether an unapplied BulkDelete removes the version of key at revision mod. It calls readHead
+// only if it needs the key's lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

@@ -15,56 +15,48 @@ var (
 	//
 	// It is returned for a read at an unapplied revision, and for a bulk delete that overlaps another one in flight.
 	ErrDrain = errors.New("evaluate: the request must wait until all entries in flight are applied")
-	// ErrMultiGroup means that a request involves several raft groups, for example because its lease has keys in other
-	// groups. A [MultiGroup] must evaluate such a request.
+	// ErrMultiGroup means that a request involves several groups, so a [MultiGroup] must evaluate it.
 	ErrMultiGroup = errors.New("evaluate: the request involves more than one raft group")
 )
 
 // Leases is the applied state of the leases.
 type Leases interface {
 	Exists(id int64) bool
-	// Joined reports whether the core group has noted that group g uses the lease. A group other than core can attach
-	// keys to the lease only after that.
+	// Joined reports whether core has recorded that group g uses the lease. Groups other than core must join a lease
+	// before they attach keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups that are allowed to attach keys to the lease (see Joined). It omits the core group.
+	// Groups returns the groups that have joined the lease. It omits core.
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config holds the settings and callbacks that a member provides for evaluating requests. Optional functions may be
-// nil.
-//
-// A member's Evaluators and its MultiGroup all have the same Config, except for the fields Next, NextAt and
-// Meanwhile.
+// Config configures evaluation. Optional functions may be nil. A member's Evaluators and its MultiGroup have the same
+// Config, except for Next, NextAt and Meanwhile.
 type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. This field may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction that this member has applied from the core group's log. If
-	// Compacted is nil, the state's compacted revision is used.
+	// Compacted returns the revision of the last compaction applied from core's log. If it is nil, the state's
+	// compacted revision is used.
 	//
-	// NB: a compaction takes effect some time after its log entry is applied, but Compacted must report it at once.
-	// Otherwise the evaluator could accept a second compaction at a lower revision, which no replica could apply.
+	// NB: it must include a compaction that has not taken effect yet. Otherwise the evaluator could accept a lower one,
+	// which no replica could apply.
 	Compacted func() int64
-	// Mirroring reports whether a migration from another cluster is running, according to the applied state. Ordinary
-	// writes are refused during a migration.
+	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
-	// Limits returns the bounds on how much one request may change. It is called at the start of each log entry, and of
-	// each batch of a MultiGroup.
+	// Limits is called at the start of each log entry, and of each batch of a MultiGroup.
 	Limits func() Limits
 	// Panicked is called when the evaluation of a request panics.
 	Panicked func(op Op, cause any, stack []byte)
-	// Time returns the current time in Unix milliseconds. It returns 0 if the cluster's log format is too old to carry
-	// timestamps.
+	// Time returns the current time in Unix milliseconds, or 0 if the format level does not allow timestamps.
 	Time func() int64
 
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves the given revision, so that a [Mirror] can replay another cluster's change at its original
-	// revision. The revision must exceed all earlier revisions. Only a [MultiGroup] has NextAt, because a Mirror
-	// involves all groups.
+	// NextAt reserves the given revision for a [Mirror]. It must exceed all earlier revisions. Only a [MultiGroup] has
+	// NextAt.
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -76,11 +68,8 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits how many deleted keys a request may list individually in its log entry. 0 means no limit.
-	//
-	// A larger delete is logged as a key range or a lease, with the number of its keys. The method Do returns an
-	// [*UncountedError] to ask for that number. The caller then retries, and passes the number in the context (see
-	// bulk.go).
+	// Listed limits how many deleted keys a request may list in its log entry. A larger delete becomes a bulk delete. 0
+	// means no limit.
 	Listed int
 }
 
@@ -124,7 +113,7 @@ func (e *Evaluator) Begin(dst []byte) {
 func (e *Evaluator) Len() int { return len(e.effects.Bytes()) }
 
 // Seal ends the entry and returns its encoding. If the entry has no effects, Seal discards it and returns false.
-// headerLen is the number of bytes that were passed to Begin. They do not count as effects.
+// headerLen is the number of bytes that were passed to Begin.
 func (e *Evaluator) Seal(headerLen int) (encoded []byte, ok bool) {
 	encoded = e.effects.Bytes()
 	e.effects = nil
@@ -141,9 +130,7 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache of key metadata instead of updating it key by key. If the entry has many keys, an update
-		// would evict every cached key anyway. If the entry has a bulk delete, an update could leave deleted keys in
-		// the cache.
+		// Clear the cache. Many keys would evict everything anyway, and a bulk delete would leave stale keys in it.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -177,9 +164,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// Before this group can attach keys to the lease, core must record that the group uses the lease. Only a
-		// [MultiGroup] can write to both core and this group. A revocation removes core's record, so the record also
-		// proves that the lease exists.
+		// Joining a lease writes to core, so it takes a [MultiGroup]. A joined lease exists, because revoking it
+		// removes the join.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -234,8 +220,7 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It has nothing to do: an Evaluator revokes a lease only if core has no record of other
-// groups that use the lease (see mayRevoke). So there is no record to clear.
+// revoked implements [scope]. It has nothing to do, because no other group has joined the lease (see mayRevoke).
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

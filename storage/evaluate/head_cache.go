@@ -2,21 +2,18 @@ package evaluate
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// headsBytes limits the size of each of the two generations in [heads], the cache of key metadata. It is enough for
-// about 100,000 typical Kubernetes keys.
+// headsBytes limits each generation of [heads]. It is enough for about 100,000 typical Kubernetes keys.
 const headsBytes = 16 << 20
 
 // headOverhead is the approximate size of a cache entry without its key, in bytes.
 const headOverhead = 96
 
-// heads caches the metadata of recently used keys, as of the applied state. Most writes need only the metadata, and a
-// lookup in the store would dominate their cost.
+// heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the
+// store would dominate their cost.
 //
-// When a write that the Evaluator has evaluated is applied, Evaluator.Applied updates the cache. After any other write
-// to the group, Evaluator.Reset clears the cache.
+// After a write that bypasses the Evaluator, Evaluator.Reset must clear the cache.
 type heads struct {
-	// The cache has two generations, and new entries go into the young one. When the young generation is full, it
-	// replaces the old one, and an empty young generation begins.
+	// New entries go into the young generation. When it is full, it replaces the old one.
 	young, old map[string]headOrNone
 	bytes      int
 }

@@ -44,8 +44,7 @@ func appendBytes(b, s []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// grow preallocates room for n elements if list is nil. It caps n at maxAhead, so that a corrupt length in the input
-// cannot force a huge allocation.
+// grow preallocates room for n elements if list is nil. It caps n, because n may be corrupt.
 func grow[T any](list []T, n int) []T {
 	if list == nil {
 		return slices.Grow(list, min(n, maxAhead))
