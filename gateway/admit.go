@@ -16,10 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// admitter applies admission control (package admission) to calls that have their own goroutine.
-//
-// Unary calls go through [admitter.admit]. A streaming call's request is not known until its handler runs, so
-// RangeStream goes through [admitter.admitStream] instead.
+// admitter applies admission control to calls that have their own goroutine.
 type admitter struct {
 	// limiter is nil if there are no limits.
 	limiter   *admission.Limiter
@@ -30,9 +27,8 @@ type admitter struct {
 	longLists *longListSender
 }
 
-// admit runs a call once it has been given seats (its share of the concurrency limits). The seats are released when the
-// handler returns. The exception is a list that takes several seats (see [admission.Visit.IsWideList]), which keeps
-// them until its answer is sent.
+// admit runs a unary call once it has its seats. It releases them when the handler returns or, for a wide list, when
+// the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.limiter == nil {
 		return handler(ctx, req)
@@ -59,8 +55,7 @@ func (a *admitter) waitForSeat(ctx context.Context, v *admission.Visit, req any)
 	return err
 }
 
-// waitEnded records the outcome of a call's wait for admission. It marks an admitted call in the trace, and logs a
-// refused call.
+// waitEnded records the outcome of a call's wait for admission.
 func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	if err == nil {
 		a.tracer.recordOf(ctx).Mark(tracing.Admitted)
@@ -69,8 +64,7 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// serveList calls the handler of an admitted list request. It takes over the request's seats, so the caller must not
-// release them.
+// serveList runs an admitted list. It takes over v, so the caller must not call Leave.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -92,8 +86,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if mayBeLong {
 		ctx = evaluate.WithMaxAnswer(ctx, maxInMemoryBytes)
 	}
-	// First try to build the answer in memory. Skip this step if the sizes of earlier lists suggest that the answer
-	// will exceed maxInMemoryBytes.
+	// Try to build the answer in memory, unless earlier lists suggest that it will not fit.
 	var resp any
 	err := errAnswerTooLong
 	if !mayBeLong || v.EstimatedBytes(list) <= maxInMemoryBytes {
@@ -113,14 +106,13 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, while the request still counts against the CPU limit for wide lists (see cpuShare). If
-	// gRPC encoded the answer later, that work would escape the limit.
+	// Encode the answer now, while the list holds its CPU slot. gRPC would encode it outside that limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
 
-// serveLongList answers a list that is too long to hold in memory. The request keeps its seats (its share of the
-// admission limit) until the last part of the answer is queued for sending, or until maxHold has passed.
+// serveLongList answers a list that is too long to hold in memory. The list keeps its seats until its last part is
+// queued for sending, or until maxHold has passed.
 func (a *admitter) serveLongList(
 	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
 ) (any, error) {
@@ -139,16 +131,14 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare records whether a list holds a CPU slot. The slots keep wide lists (those that take several admission seats)
-// from using more than half of the CPUs. Other lists need no slot. See [admission.Visit.AcquireProcessor].
+// cpuShare records whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
 	visit *admission.Visit
-	// noProcessor is set while the list request holds no share of the CPU.
+	// noProcessor is set while the list holds no slot.
 	noProcessor bool
 }
 
-// release gives up the list's share of the CPU, if it holds one. Another list can then run while this one is being
-// sent.
+// release frees the list's CPU slot, if it holds one.
 func (s *cpuShare) release() {
 	if !s.noProcessor {
 		s.noProcessor = true
@@ -156,8 +146,7 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits until the list request holds a share of the CPU. It returns at once if the request already holds one. A
-// list that takes only one admission seat needs no share, and never waits.
+// acquire waits for a CPU slot, unless the list already holds one or is not wide.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil
@@ -167,12 +156,10 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 	return err
 }
 
-// waitForProcessor blocks until a wide list (one that takes several admission seats) may use the CPU. Only a limited
-// number of wide lists run at once (see [admission.Visit.AcquireProcessor]).
+// waitForProcessor blocks until a wide list has a CPU slot.
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// There are only a few CPU slots, and ReadIndex blocks while the cluster has no quorum. So a linearizable list
-	// calls ReadIndex before it takes a slot. Otherwise blocked lists could take all slots and starve serializable
-	// lists.
+	// A linearizable list calls ReadIndex before it takes a slot. Otherwise, without a quorum, blocked lists could take
+	// all the slots and starve serializable ones.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
@@ -196,8 +183,8 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// admitStream waits until a RangeStream call is admitted, and then runs the send function. The call holds its seats
-// until its last chunk is passed to gRPC, or until maxHold has passed.
+// admitStream runs send once a RangeStream call is admitted. The call holds its seats until send returns, or until
+// maxHold has passed.
 func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	if a.limiter == nil {
 		return send(r, stream)

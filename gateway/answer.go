@@ -121,8 +121,7 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 	}
 }
 
-// reusedAnswers holds response structs that are reused to save allocations. Building a response can overwrite the
-// previous one, so encode each response before building the next.
+// reusedAnswers holds response structs for reuse. Encode each response before building the next.
 type reusedAnswers struct {
 	put *putAnswer
 	txn *txnAnswer

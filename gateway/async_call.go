@@ -17,17 +17,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// An asyncCall is a write or a single-key read. It has no goroutine of its own, because waking a goroutine costs as
-// much as the rest of such a call. Instead, other goroutines advance it in turn:
+// An asyncCall is a write or a single-key read. It has no goroutine of its own, because waking one costs as much as the
+// rest of the call. Other goroutines advance it in turn:
 //
-//  1. The connection's reader decodes and checks the call (prepare).
-//  2. The call needs a seat: a unit of concurrency in package admission. If no seat is free, the
-//     call waits in a queue (enqueue).
-//  3. The goroutine that assigns the seat starts the call, as part of a [callBatch].
-//  4. The goroutine that applies the committed write answers the call (writeListener).
+//  1. The connection's reader decodes and checks the call, and queues it if no seat is free.
+//  2. The goroutine that assigns the seat starts the call in a [callBatch].
+//  3. The goroutine that applies the write answers the call.
 //
-// If step 1 fails, Server.unary takes over the call and reports the error. If the call has to wait for anything other
-// than a seat or its commit, it gets a goroutine (finishBlocking).
+// A call that has to wait for anything but a seat or its commit gets a goroutine.
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
@@ -35,8 +32,7 @@ type asyncCall struct {
 	call     *transport.Call
 	// authVersion is the version of the auth table that authorized the write.
 	authVersion member.TableVersion
-	// visit holds the call's seat: its share of the concurrency limits in [admission.Limiter]. It is empty while the
-	// call is queued.
+	// visit holds the call's seat. It is empty while the call is queued.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
@@ -56,8 +52,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and asks the admission limiter for a seat. It does not block. If it returns
-// false, the caller must serve the call with Server.unary instead; nothing needs to be undone.
+// prepare decodes and checks the request, and asks for a seat without blocking. If it returns false, nothing needs to
+// be undone, and Server.unary must serve the call.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
 	s := c.server
@@ -77,8 +73,7 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets c.req, and reports whether the call can be asynchronous. Only two kinds of calls can be: writes,
-// and single-key reads.
+// decode sets c.req, and reports whether it is a write or a single-key read.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:
@@ -112,8 +107,7 @@ func (c *asyncCall) enqueue() {
 func (c *asyncCall) dequeue(err error) {
 	timedOut := errors.Is(err, transport.ErrTimeLimit)
 	if !c.ticket.Cancel(timedOut) {
-		// The call has just left the queue, so it cannot be withdrawn. Server.startAdmitted will deal with the call. An
-		// admitted write gets its full RequestTimeout, even if its wait in the queue has timed out.
+		// The call has just left the queue, so Server.startAdmitted will deal with it.
 		return
 	}
 	if timedOut {
@@ -180,8 +174,7 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call and adds its response to outbox. It also frees the call's seat in the [admission.Limiter]. If a
-// waiting call gets the seat, that call is added to handoff.
+// answer ends the call, adds its response to outbox, and passes its seat on through handoff.
 func (c *asyncCall) answer(outbox *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)

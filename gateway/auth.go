@@ -124,9 +124,8 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	// hashErr is set if the password hash is malformed. It is reported later, for two reasons:
-	//   - A caller that is not an administrator must get the permission error instead.
-	//   - The hash is ignored if the target user has the NoPassword option.
+	// Report a malformed hash later. A permission error takes precedence, and the hash is ignored for a user with
+	// NoPassword.
 	var hashErr error
 	if r.Password == "" {
 		if hash, hashErr = base64.StdEncoding.DecodeString(r.HashedPassword); hashErr != nil {

@@ -36,8 +36,7 @@ const defaultMaxWait = 15 * time.Second
 
 // Config configures a Limiter.
 type Config struct {
-	// MaxInflight limits concurrent reads, and MaxMutatingInflight limits concurrent writes. Both count seats: a
-	// running request takes one seat, and a large list takes several. 0 means no limit.
+	// MaxInflight and MaxMutatingInflight are the numbers of seats for reads and for writes. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
 	// Resources limits the seats of individual resources, such as pods. MaxInflight and MaxMutatingInflight
 	// still apply.
@@ -88,8 +87,7 @@ type Limiter struct {
 	gates    [numClasses]*gate
 	maxWidth int
 
-	// cpuSem limits how many wide lists (list requests that take more than one seat) can use a CPU at once; see
-	// [Visit.AcquireProcessor].
+	// cpuSem limits how many wide lists use a CPU at once.
 	cpuSem chan struct{}
 
 	// tickets is a pool of Tickets for Visit.Wait.
@@ -103,8 +101,7 @@ type Limiter struct {
 	mu sync.Mutex
 }
 
-// New returns a limiter. It fails if a limit is negative, if a resource has two limits, or if a limit is given
-// for the reserved resource name "other".
+// New returns a limiter, or an error if the limits in cfg are invalid.
 func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
 		maxWait: cfg.MaxWait, clock: cfg.Clock, quota: cfg.QuotaReached, seed: maphash.MakeSeed(),

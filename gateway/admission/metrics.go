@@ -6,7 +6,7 @@ import (
 )
 
 // The metrics mirror kube-apiserver's. The prefix pebbledash_ replaces apiserver_, and the label "resource" replaces
-// "flow_schema". A scrape reads the limiter's counters directly.
+// "flow_schema".
 
 const flowcontrol = "pebbledash_flowcontrol_"
 

@@ -7,8 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// maxResources limits the number of resources that are tracked separately; the rest count as "other". Kubernetes has
-// about eighty built-in resources; custom resources add to that.
+// maxResources limits how many resources are tracked separately. Kubernetes has about eighty built-in ones.
 const maxResources = 1 << 9
 
 // otherName is the name of the catch-all resource. It covers keys outside any resource, and resources beyond
@@ -21,9 +20,9 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole is the size estimate for the answer to a list of all of the resource's keys.
+	// whole estimates the size of a list of the whole resource.
 	whole estimate
-	// part is the size estimate for the answer to a list of only some of the resource's keys.
+	// part estimates the size of a narrower list, such as that of one namespace.
 	part estimate
 
 	counts [numClasses]counts
@@ -52,7 +51,7 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	return l.addResource(string(name), 0)
 }
 
-// addResource adds a resource. If limit is positive, the resource gets its own concurrency limit ([gate]).
+// addResource adds a resource. If limit is positive, the resource gets its own gate.
 func (l *Limiter) addResource(name string, limit int) *resource {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -70,8 +69,8 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 	return r
 }
 
-// Sweep forgets resources that have been idle since the previous Sweep, such as deleted CRDs. This removes their
-// metrics and makes room under maxResources. Resources with a limit are never forgotten.
+// Sweep forgets the resources that have been idle since the previous Sweep, such as deleted CRDs. Resources with a
+// limit are kept.
 func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

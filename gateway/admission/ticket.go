@@ -10,14 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that later frees the seats resumes
-// the waiting request (see [Handoff]). For a blocking wait, use [Visit.Wait].
+// A Ticket lets a request wait for seats without blocking a goroutine. The goroutine that frees the seats resumes the
+// request.
 type Ticket struct {
 	// Caller is opaque to the limiter. Enqueue's callback can use it to find the ticket's request.
 	Caller any
 
-	// notify is the callback passed to Enqueue. It is called when the request is admitted or refused. It is nil for the
-	// tickets of [Visit.Wait], which waits on a channel instead.
+	// notify is the callback passed to Enqueue. It is nil for [Visit.Wait].
 	notify func([]*Ticket)
 	// done and timer are used only by Visit.Wait.
 	done  chan struct{}
@@ -36,8 +35,8 @@ type Ticket struct {
 // MaxWait returns how long a request may wait.
 func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
 
-// Wait blocks until the request is admitted or refused. On success the caller must call Leave. On failure the error can
-// be sent to the client. ctx must be the request's context, which identifies the client.
+// Wait blocks until the request is admitted or refused. On success the caller must call Leave. ctx must be the
+// request's context, which identifies the client.
 func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	l := v.limiter
 	t, ok := l.tickets.Get().(*Ticket)
@@ -68,8 +67,7 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	return err
 }
 
-// Ticket returns a [Ticket] with which the request can wait for seats without blocking a goroutine. The ticket takes
-// over v's state, and v is zeroed. The caller must call [Ticket.Enqueue] next.
+// Ticket moves v into a new [Ticket], and zeroes v. The caller must call [Ticket.Enqueue] next.
 func (v *Visit) Ticket(caller any) *Ticket {
 	t := &Ticket{Caller: caller, visit: *v}
 	*v = Visit{}
@@ -120,8 +118,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// Canceling can race with getting seats. If dequeue returns false, the request has just received seats that it no
-	// longer wants. Ticket.onSeated will see that the wait is over, and release them.
+	// If dequeue fails, the request has just received its seats. onSeated will release them.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
@@ -129,8 +126,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	return true
 }
 
-// advanceLocked acquires the request's seats from each of its concurrency limiters (see [gate]) in turn. It stops when
-// the request is queued, is refused, or has all its seats.
+// advanceLocked takes the request through its gates, until it is queued, refused or admitted.
 func (t *Ticket) advanceLocked(h *Handoff) {
 	v := &t.visit
 	why := admitted
@@ -151,8 +147,7 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	}
 }
 
-// onSeated is called when the request has received its seats at one concurrency limit ([gate]). It advances the request
-// to the next limit.
+// onSeated advances a request that has received its seats at one gate.
 func (t *Ticket) onSeated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A Visit tracks one request from [Limiter.Arrive] to [Visit.Leave], and holds its seats (its share of the concurrency
-// limits). The code that serves the request owns the Visit.
+// A Visit holds one request's seats, from [Limiter.Arrive] to [Visit.Leave]. The code that serves the request owns it.
 type Visit struct {
 	limiter  *Limiter
 	resource *resource
@@ -23,9 +22,8 @@ type Visit struct {
 	admitted bool
 }
 
-// Arrive classifies a request, and admits it if that is possible without waiting. Visit.Admitted reports whether
-// the request was admitted. If it was, the caller must later call Leave. If not, the caller must call Wait or
-// Ticket.
+// Arrive classifies a request, and tries to admit it without waiting. If it is admitted, the caller must later call
+// Leave. If not, the caller must call Wait or Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
 	v := Visit{limiter: l, class: c.class, resource: l.other}
@@ -51,14 +49,13 @@ func (v *Visit) addGate(g *gate, width int) {
 	}
 }
 
-// Admitted reports whether the request has passed all of its concurrency limits (see [gate]), and so counts as
-// executing.
+// Admitted reports whether the request has all its seats.
 func (v *Visit) Admitted() bool { return v.admitted }
 
 // IsList reports whether the request is a list. If so, the caller should pass the size of the answer to RecordListSize.
 func (v *Visit) IsList() bool { return v.list != nil }
 
-// width returns the request's share of the concurrency limit, in seats (see [gate]).
+// width returns the number of seats that the request takes.
 func (v *Visit) width() int {
 	if v.count == 0 {
 		return 1
@@ -66,9 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates tries to admit the request without waiting, and reports whether it did. The request needs seats first at its
-// resource's [gate], and then at its class's. tryGates stops at a gate where the request would have to wait. The
-// request keeps the seats that it already has.
+// tryGates tries to admit the request without waiting, and reports whether it did. On failure, the request keeps its
+// seats at the gates that it has passed.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -91,8 +87,7 @@ func (v *Visit) Leave() {
 	h.Notify()
 }
 
-// LeaveTo is like Leave, but does not notify the requests that get the freed seats. It adds them to h, and the caller
-// must call h.Notify.
+// LeaveTo is like Leave, but adds the requests that get the freed seats to h. The caller must call h.Notify.
 func (v *Visit) LeaveTo(h *Handoff) {
 	if v.admitted {
 		v.admitted = false
@@ -109,10 +104,8 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits for a free CPU slot. On success, the caller must call ReleaseProcessor before sending data to
-// the client.
-//
-// The slots keep large lists from using more than half of the CPUs. The other half stays free for urgent requests.
+// AcquireProcessor waits for a CPU slot. The slots limit wide lists to half of the CPUs. On success, the caller must
+// call ReleaseProcessor before sending data to the client.
 //
 // REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {
@@ -127,8 +120,8 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor frees the CPU slot that AcquireProcessor took, so that another list can use it.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list, so that the sizes of later lists can be estimated. The arguments are the
-// number of keys in the whole range, the number of keys in the answer, and the answer's size in bytes.
+// RecordListSize records the size of a list, to estimate later ones. keys counts the whole range, while sentKeys and
+// sentBytes describe the answer.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
 		v.list.record(keys, sentKeys, sentBytes)

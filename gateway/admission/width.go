@@ -44,8 +44,7 @@ func updateEstimate(value *atomic.Int64, observed int64) {
 	value.Store(observed)
 }
 
-// EstimatedBytes estimates the size of a list's answer, in bytes of keys and values. It returns 0 if there is no recent
-// list to estimate from.
+// EstimatedBytes estimates the bytes of keys and values in a list's answer. It returns 0 if there is no estimate.
 func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	if v.list == nil || v.list.keys.Load() == 0 {
 		return 0
@@ -53,8 +52,7 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	return (v.list.width(r) - 1) * seatBytes
 }
 
-// width estimates how many seats a list needs, from its expected size. The result may exceed Limiter.maxWidth, the most
-// seats that one list can take.
+// width estimates how many seats a list needs. The result may exceed Limiter.maxWidth.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
 	// Clamp the limit, because clients may send any number. Here maxLimit is just a convenient large bound.
@@ -80,8 +78,7 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 	return int(1 + keys*size/seatBytes)
 }
 
-// estimateOf returns the size estimate for a list request with the given start key. A resource has two estimates: one
-// for lists of all its objects, and one for narrower lists, such as those of one namespace.
+// estimateOf returns the size estimate for a list that begins at key.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
 		return &r.whole

@@ -71,8 +71,7 @@ func (r response) revision() int64 {
 
 // decodeBody decodes a JSON body. It returns the zero T if the body is missing or does not match T.
 func decodeBody[T any](body []byte) T {
-	// Match field names case-sensitively, as kube-apiserver does. Users can put anything in a body, so this code
-	// must interpret the body exactly as kube-apiserver did.
+	// Match field names case-sensitively, or a crafted body could mean one thing to kube-apiserver and another here.
 	var decoded, zero T
 	if len(body) == 0 || utiljson.Unmarshal(body, &decoded) != nil {
 		return zero
@@ -80,8 +79,7 @@ func decodeBody[T any](body []byte) T {
 	return decoded
 }
 
-// requests returns the write requests that an audit event reports. If the event covers several objects, the
-// result has one request for each object where possible.
+// requests returns the write requests that the event reports, one for each object where possible.
 func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 	path, rawQuery, _ := strings.Cut(e.RequestURI, "?")
 	query, _ := url.ParseQuery(rawQuery) // kube-apiserver also ignores malformed parameters.
@@ -161,8 +159,7 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the object is a namespace that may have finalizers in its spec. If
-// the response does not include the spec, the namespace is assumed to have finalizers.
+// mayHaveNamespaceFinalizers reports whether the object is a namespace whose spec has finalizers or is unknown.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -192,9 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// For a delete, ?dryRun counts only if the request has no body. The event shows no body, but the audit policy may
-	// omit bodies. A recorded response proves that the policy keeps bodies, so only with such a response is the request
-	// surely a dry run.
+	// A delete with a body ignores ?dryRun. This one shows no body, but the audit policy may have omitted it. A
+	// recorded response proves that the policy keeps bodies.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -209,8 +205,8 @@ func (e *event) collectionPrefix(prefix route.Prefix, urlPath string) (string, b
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// Use the event's namespace only if the URL has it too. The request body may name a namespace even for a
-	// cluster-scoped object. kube-apiserver ignores such a namespace.
+	// Use the event's namespace only if the URL has it too. A request body can name one even for a cluster-scoped
+	// object.
 	urlPath, _ = url.PathUnescape(urlPath) // This cannot fail: kube-apiserver refuses malformed paths.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"
