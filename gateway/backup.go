@@ -19,8 +19,7 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits the hashing work for one message that lists files and their checksums. The server sends
-	// the list once it has hashed this many bytes.
+	// maxAnnouncedBytes is the number of hashed bytes after which a list of files is sent.
 	maxAnnouncedBytes = 64 << 20
 )
 
@@ -52,8 +51,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
-	// Read the alarms before taking the checkpoint. Otherwise an alarm could be disarmed between the two steps, and the
-	// backup would miss it.
+	// Read the alarms first, or the backup could miss one that is disarmed right after the checkpoint.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err
@@ -78,8 +76,7 @@ type backupSender struct {
 	stream backupStream
 	buf    []byte
 	sent   int64
-	// mayContinue returns an error if the backup has taken too long, or if the user is no longer an administrator (see
-	// newCopyGuard).
+	// mayContinue returns an error if the backup has taken too long, or the user is no longer an administrator.
 	mayContinue func() error
 }
 
@@ -120,8 +117,7 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// announce sends one message with the names and checksums of the first few files. It returns the number of
-// files in the message.
+// announce sends the names and checksums of the first few files, and returns how many it sent.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < maxAnnouncedFiles && read < maxAnnouncedBytes; n++ {

@@ -65,8 +65,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk, because it may point into Pebble's memory, which is valid only until Write returns. The
-		// message can live longer: if Send gives up on a stalled client, another goroutine may still read the message.
+		// Copy the chunk, which may point into Pebble's memory. If Send gives up on a stalled client, the message can
+		// outlive this call.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}
@@ -74,6 +74,5 @@ func (c changesSender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// errSuspectSource means that a CORRUPT alarm names this member. The error has the code Unavailable, so that "backup
-// follow" tries another member.
+// errSuspectSource has the code Unavailable, so that "backup follow" tries another member.
 var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

@@ -11,12 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes is the size of the largest message that is encoded or copied as part of a [callBatch]. A larger message
-// would delay the other calls in the batch.
+// maxAsyncBytes limits the size of a message that is encoded or copied in a [callBatch]. A larger one would delay the
+// other calls.
 const maxAsyncBytes = 32 << 10
 
-// A callBatch starts several asyncCalls together. It holds calls that arrived in the same read from a connection, or
-// that were admitted at the same time.
+// A callBatch starts asyncCalls that arrived together, or were admitted together.
 type callBatch struct {
 	server *Server
 	writes member.WriteBatch
@@ -36,8 +35,8 @@ func (s *Server) newBatch() callBatch {
 	return callBatch{server: s, writes: s.store.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
-// serveBatch starts the calls that arrived together on a connection. It does not block. It returns the number of calls
-// that start without a goroutine of their own (see [asyncCall]). The others are served as ordinary gRPC calls.
+// serveBatch starts the calls that arrived together on a connection, without blocking. It returns how many of them
+// became asyncCalls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {
@@ -64,8 +63,7 @@ func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	return async
 }
 
-// startAdmitted receives the tickets of calls that have finished waiting for admission. It starts the admitted calls,
-// and sends an error to the refused ones.
+// startAdmitted starts or refuses the calls that have finished waiting for admission.
 func (s *Server) startAdmitted(tickets []*admission.Ticket) {
 	b := s.newBatch()
 	for _, t := range tickets {
@@ -114,8 +112,7 @@ func (b *callBatch) start() {
 // writeListener receives the outcomes of asynchronous writes from the store.
 type writeListener struct{ server *Server }
 
-// Finished implements group.Listener. It answers the writes of one commit, and hands their admission seats to waiting
-// calls. It sends all answers for a connection together, and does not block.
+// Finished implements group.Listener. It answers the writes of one commit, and does not block.
 func (l writeListener) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff
@@ -133,16 +130,14 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 		case member.MustRetry(err):
 			go c.finishBlocking()
 		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
-			// This call needs slow work: ending a trace, logging a slow call, or encoding a large response. Use
-			// another goroutine, so that the other writes are not delayed.
+			// Tracing, logging or encoding a large response here would delay the other writes.
 			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
 		default:
 			resp, err := c.response(&reuse)
 			c.answer(&answers, &handoff, took, resp, err)
 		}
 	}
-	// The finished writes have freed their admission seats. Resume the waiting calls before sending the answers, so
-	// that the store has work to do meanwhile.
+	// Resume the waiting calls first, so that the store has work while the answers are sent.
 	handoff.Notify()
 	answers.Send()
 }

@@ -33,10 +33,8 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors returns the users who may have made a change. It implements historyclient.AuthorsFunc.
-//
-// If some relevant requests cannot be read, a guess could name the wrong user. Authors then returns only the users who
-// certainly made the change, if any.
+// Authors returns the users who may have made a change. If relevant requests cannot be read, it does not guess, and
+// returns only proven authors. It implements historyclient.AuthorsFunc.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -47,8 +45,7 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find requests that target the whole collection, such as a deletecollection. An error here is handled later,
-	// because the requests for the key itself may be enough to prove the author.
+	// Also find requests for the whole collection. An error here matters only if no other request proves the author.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -78,8 +75,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request probably made the change: the response names the change's revision, or lists
-	// the object as deleted. This is not proof, because a request that changed nothing could get the same response.
+	// namedMatch means that the response names the change's revision, or lists the object as deleted. A request that
+	// changed nothing could get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -186,26 +183,22 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields names another field manager, so normally r did not make the change. But if the change only
-		// removes fields, kube-apiserver adds no entry for it. The name then comes from an entry that the client could
-		// have forged, so r remains a candidate.
+		// managedFields names another manager, but that entry could be forged if the change only removes fields.
+		// kube-apiserver adds no entry of its own for such a change.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
 		return noMatch
 	case !c.managedFieldsConfirm(r):
-		// Request r may be a patch that changed nothing. Such a patch returns the revision of the existing version. So
-		// a matching revision does not prove that r wrote this version.
+		// A matching revision proves nothing here, because a patch that changes nothing also returns it.
 		return min(c.matchRevision(r), maybeMatch)
 	}
 	return c.matchRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object itself shows that the audited request r wrote it. The evidence is an
-// entry in managedFields that has r's field manager and is no older than r, in whole seconds.
+// managedFieldsConfirm reports whether the object's managedFields show that r wrote it.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// Scaling leaves no evidence in managedFields: its entry has no timestamp, and scaling to 0 leaves no entry at all.
-	// So accept any change that scaling could have made.
+	// Scaling leaves no timestamp in managedFields, so accept any change that it could have made.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -243,25 +236,22 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchDeletionMark judges whether the delete request r caused c, a change after which the object still exists.
-// Typically such a request has only set deletionTimestamp, because the object has finalizers or a grace period.
+// matchDeletionMark judges whether the delete request r made a change that left the object in place, such as setting
+// its deletionTimestamp.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// The current or the previous version is missing or unreadable, so we cannot tell whether deletionTimestamp was
-		// set by this change.
+		// Without both versions, we cannot tell whether this change set deletionTimestamp.
 		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
-		// An eviction adds a condition to the pod's status before deleting the pod. So a change that affects
-		// only the status may come from this request.
+		// An eviction adds a condition to the pod's status before deleting the pod.
 		if r.Subresource == "eviction" && c.prev != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.prev, c.cur)) {
 			return maybeMatch
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// A delete with a grace period of 0 writes twice: it marks the pod for deletion, and then removes the pod. The
-		// audit event has only the revision of the second write. The change being matched has a lower revision, so it
-		// may be the first write.
+		// A delete with a grace period of 0 first marks the pod, and then removes it. r has only the revision of the
+		// removal.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -272,13 +262,11 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request that lists this object in its response, and this change
-// begins the object's deletion.
+// isListedBy reports whether r is a deletecollection that lists the object, and c begins the object's deletion.
 //
 // REQUIRES: selects has matched r's UID with the object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	// For an object in such a response, the audit log stores the UID but no revision. So r fits every version of the
-	// object, and only the previous version can show that this change begins the deletion.
+	// The audit log stores a UID but no revision for each listed object.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
@@ -286,18 +274,14 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Did r delete the object? After r, the object was marked for deletion and had no finalizers. If it had
-		// finalizers before, r removed the last one, and so deleted the object. If it had none, r may be an ordinary
-		// update.
+		// r left the object without finalizers. If it had any before, r removed the last one, and so deleted it.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// If r's response has the deletion's revision, r certainly caused the deletion. Otherwise two doubts remain:
-		//   - r may have been a dry run. Only an audit event with bodies can rule that out.
-		//   - r may have deleted another object of the same name. A tombstone has no UID to compare, so only the
-		//     previous version can rule that out.
+		// Without a matching revision, r may have been a dry run, or may have deleted another object of the same name.
+		// Bodies rule out the first, and the UID in c.prev rules out the second.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -6,13 +6,10 @@ import "io"
 // depth.
 const maxDepth = 100
 
-// shallowReader reads JSON from r. It blanks out, with spaces, the contents of objects and arrays at depth
-// maxDepth.
+// shallowReader reads JSON from r, and blanks out the contents of objects and arrays at depth maxDepth.
 //
-// encoding/json refuses input that is nested more than 10,000 levels deep, and cannot continue after that
-// error. kube-apiserver accepts a patch of exactly that depth, and its audit event nests the patch even
-// deeper. Without this reader, any user could send such a patch and make the rest of a batch of events
-// unreadable.
+// Without it, any user could make a batch of events unreadable. kube-apiserver accepts a patch at encoding/json's limit
+// of 10,000 levels, and its audit event nests the patch even deeper.
 type shallowReader struct {
 	r                 io.Reader
 	depth             int

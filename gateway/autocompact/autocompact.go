@@ -104,8 +104,7 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Allow a compaction up to half a tick early. Ticks jitter, so the tick on which it is due can come slightly before
-	// r.interval has passed. Without the slack, the compaction would wait for an extra tick.
+	// Allow half a tick of slack, or jitter could delay the compaction by a whole tick.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

@@ -17,8 +17,7 @@ import (
 // the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
-// isDiverged reports whether err means that the requested [backup.Mark] is not in the cluster's sequence of revisions,
-// for example because the cluster was restored.
+// isDiverged reports whether err means that the cluster does not continue from the requested mark, as after a restore.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
 // isCompacted reports whether err means that some of the requested changes have been compacted.
@@ -41,9 +40,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark asks a member whether the cluster still continues from the revision that the mark m identifies. The check
-// fails if, for example, the cluster has been restored since m was taken. Such a cluster reuses revision numbers (see
-// [backup.Mark]).
+// checkMark returns nil if the member confirms that the cluster continues from m.
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

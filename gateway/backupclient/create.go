@@ -36,8 +36,7 @@ type Options struct {
 
 	// onBegin, if not nil, is called before the transfer.
 	//
-	// NB: only a [Follower] may set it, because Run also uses it to recognize a Follower. A Follower is stricter than a
-	// one-off backup: it refuses a member that has no quorum or has a CORRUPT alarm.
+	// NB: only a [Follower] may set it. It also makes Run refuse a member that has no quorum or has a CORRUPT alarm.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -56,8 +55,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A one-off backup accepts a member that has no quorum. "backup follow" ([Follower]), which sets onBegin, does not
-	// (see isFatal).
+	// Only a one-off backup accepts a member that has no quorum.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -84,8 +82,7 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip identifies the revision at which the repository ends: that of the previous backup, or of a later segment in
-	// the same [backup.Line]. It is zero if there is no previous backup with a line.
+	// tip is the mark at which the previous backup's line ends, including its segments. It is zero if there is no line.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -125,11 +122,8 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// A one-off backup falls back to a full backup after any error, so nothing is fatal.
-	//
-	// A [Follower] (c.onBegin is set) falls back only if the revisions have diverged. Any other error is fatal, because
-	// it may just mean that the member has no quorum, is a learner or runs an older version. A full backup from that
-	// member would needlessly start a new [backup.Line].
+	// A one-off backup always falls back to a full backup. A [Follower] does so only if the revisions have diverged, or
+	// a mere loss of quorum could start a new line.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -165,8 +159,7 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 // errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
 var errSuspect = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
-// isOfSuspect reports whether a backup comes from a member that had a CORRUPT alarm when the backup was taken. An alarm
-// for member 0 applies to all members.
+// isOfSuspect reports whether a backup's member had a CORRUPT alarm. An alarm for member 0 applies to all members.
 func isOfSuspect(m *backup.Manifest) bool {
 	return slices.ContainsFunc(m.Alarms, func(text string) bool {
 		var a pb.AlarmMember
@@ -175,13 +168,10 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the [backup.Line] (one unbroken sequence of revisions) for the new full backup m.
-//
-// If the member confirms that the cluster continues the previous backup's line, m joins that line. Otherwise m starts a
-// new one. If the member could not tell, chooseLine also sets m.Unconfirmed.
+// chooseLine returns the line for the full backup m. That is the previous backup's line if the member confirms it, and
+// a new one otherwise. If the member cannot tell, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the name of a new [backup.Line] only from the cluster ID and the previous backup, so that concurrent
-	// backups choose the same name.
+	// Name a new line deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -193,9 +183,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// The name of this [backup.Line] may be in use: a failed backup can leave segments (files of changes) behind.
-		// They might date from before a restore of the cluster. So reuse the name only if the member confirms that the
-		// cluster continues from them.
+		// A failed backup may have left segments under this name. Reuse the name only if the cluster continues from
+		// them.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

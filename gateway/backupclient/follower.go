@@ -18,11 +18,8 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the least time from the start of a successful backup to an unscheduled one, as a multiple of
-	// FollowConfig.Interval.
-	//
-	// A Follower needs an unscheduled backup when the cluster compacts changes before they are stored. Without this
-	// limit, a client that keeps compacting at the newest revision would cause a backup in every interval.
+	// minSpacing is the least number of Intervals from the start of a successful backup to an unscheduled one. Without
+	// it, a client that keeps compacting at the newest revision would cause a backup in every interval.
 	minSpacing = 5
 )
 
@@ -54,15 +51,13 @@ type Follower struct {
 	backupNeeded chan struct{}
 
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// next is the position from which the follower continues to store changes. If it is nil, the follower stores no
-	// changes until a new backup begins.
+	// next is where the next segment starts. If it is nil, no segments are stored until a backup begins.
 	next *position
 	// restorable is true if the stored backups and changes can restore the state at Follower.next.
 	restorable bool
-	// baseID is the ID of a backup that the stored changes build on. The follower checks that this backup still
-	// exists. baseID is valid while restorable is true.
+	// baseID is the ID of a backup that the segments build on. It is valid while restorable is true.
 	baseID string
-	// end is the revision and time of the newest backup or segment (a file of changes) in the current [backup.Line].
+	// end is the revision and time of the newest backup or segment in the current line.
 	end backup.Point
 	// coveredAt is the last time at which the repository was fully up to date. It has a monotonic clock reading.
 	coveredAt time.Time
@@ -125,8 +120,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Prune if the backup succeeded, or if it failed because the disk is full. Do not prune after other failures,
-		// so that the next attempt can reuse the files that are already stored.
+		// After a failure, prune only if the disk is full. Otherwise the next attempt can reuse the stored files.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -150,8 +144,7 @@ func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struc
 	return ctx.Err() == nil
 }
 
-// resume makes the Follower continue from the last revision that is stored in the repository. It returns the time until
-// the next backup is due.
+// resume continues from the repository's last revision. It returns the time until the next backup is due.
 func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Duration, error) {
 	c, err := r.Catalog(ctx)
 	if err != nil || len(c.Backups) == 0 {
@@ -202,9 +195,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is older than FullEvery. Measure its age in SteadyTime, which
-		// ignores jumps of the clock. SteadyTime is known only up to the newest backup, p. So add one interval for the
-		// time since p, and half an interval for jitter.
+		// Take a full backup if the last one is older than FullEvery. SteadyTime ignores clock jumps, but is known only
+		// up to p. Add one interval for the time since, and half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,8 +210,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	// Do not mark the repository as up to date if the backup may be stale, for example because the member had no
-	// quorum.
+	// An unconfirmed backup may be stale.
 	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
 	}
@@ -227,13 +218,11 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. From then on, changes are stored in that backup's [backup.Line], an
-// unbroken sequence of the cluster's revisions.
+// onBackupBegin makes segments go to the line of the backup that is beginning.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// The backup's transfer is about to start, and may take long. Start right away to follow the changes since the
-	// backup's revision, before the cluster can compact them.
+	// Store segments already during the transfer, before the cluster can compact the changes.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

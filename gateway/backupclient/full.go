@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// beginFull asks the member for a checkpoint, and waits for it. This takes as long as the member needs to flush its
-// memtables.
+// beginFull asks the member for a checkpoint, and waits while the member flushes its memtables.
 func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	client := backuppb.NewBackupClient(conn)
 	stream, err := client.Create(ctx)
@@ -36,8 +35,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// If head has no Mark, the member runs the old release c6eac26. That release does not report a lost quorum, so test
-	// for the quorum here.
+	// Release c6eac26 sends no Mark and does not report a lost quorum, so test for the quorum here.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -77,8 +75,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 // askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails, or if a restore
 // could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// If there was a compaction at exactly this revision, the member returns the hash from before the compaction. That
-	// hash covers versions that the backup lacks. Such a hash comes with a compacted revision below head.Compacted.
+	// After a compaction at exactly this revision, the member returns the hash from before it. That hash covers
+	// versions that the backup lacks.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -15,26 +15,22 @@ import (
 )
 
 const (
-	// idleInterval is the time between two [backup.Segment] files while the cluster has no changes. These empty files
-	// record that the repository covers the idle period.
+	// idleInterval is the time between the empty segments that cover an idle period.
 	idleInterval = 10 * time.Second
-	// headLimit is how long to wait for a member to begin sending the requested changes. After that, the next endpoint
-	// is tried.
+	// headLimit is how long a member may take to begin sending changes.
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. Two attempts are not
-	// enough, because both can go to the same frozen member: first on the open connection, then on a new one.
+	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. The first two attempts
+	// can go to the same frozen member.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
-	// stepsPerCheck is the number of segmenter.step calls between two runs of checkLine. checkLine verifies that the
-	// repository still has a backup to which the stored changes can be applied.
+	// stepsPerCheck is the number of steps between two calls of checkLine.
 	stepsPerCheck = 30
 )
 
-// A segmenter writes [backup.Segment] files to the repository for a [Follower]. Segments hold the changes made between
-// backups.
+// A segmenter writes segments to the repository for a [Follower].
 type segmenter struct {
 	*Follower
 	repository *backup.Repository
@@ -42,8 +38,7 @@ type segmenter struct {
 	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints. It is incremented each
-	// time a member fails.
+	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints.
 	firstEndpoint int
 	// last is the header of the last stored [backup.Segment].
 	last backup.ChangesHead
@@ -93,8 +88,7 @@ func (s *segmenter) storeLast(ctx context.Context) {
 	}
 }
 
-// step stores one [backup.Segment], and advances the Follower's position to its end. After an error, the next call
-// tries the same segment again.
+// step stores one segment, and advances s.next. After an error, the next call tries the same segment again.
 func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	from, end := s.next, s.end
@@ -134,7 +128,7 @@ func (s *segmenter) step(ctx context.Context) error {
 	return nil
 }
 
-// startOverLocked stops storing segments (the changes between backups), and signals the Follower to take a new backup.
+// startOverLocked stops storing segments, and asks for a new backup.
 func (s *segmenter) startOverLocked() {
 	s.next, s.restorable = nil, false
 	s.metrics.gaps.Inc()
@@ -144,9 +138,8 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine checks that the current [backup.Line] still has a backup, because segments cannot be restored without one.
-// If another writer has pruned all of the line's backups, checkLine stops storing segments and asks for a new
-// backup. checkLine does nothing if the repository cannot be read.
+// checkLine starts over if another writer has pruned all backups of the current line. Segments cannot be restored
+// without one.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
@@ -187,8 +180,7 @@ func (s *segmenter) reportFailureThrottled(ctx context.Context, err error) {
 
 var errNoHead = errors.New("timed out waiting for the member to send changes")
 
-// add fetches the changes after from.mark, and stores them in the repository as one segment. It returns the
-// [backup.Mark] at which the changes end.
+// add stores the changes after from.mark as one segment, and returns the mark at which they end.
 func (s *segmenter) add(ctx context.Context, from *position, previous backup.Point) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
@@ -205,9 +197,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// While the cluster is idle, store a segment only once per idleInterval. A change to keys or leases changes
-	// head.To, because this mark includes a position in the member's lease journal. A change to users, roles or alarms
-	// changes head.TablesSum.
+	// While the cluster is idle, store a segment only once per idleInterval. head.To covers keys and leases, and
+	// TablesSum covers users, roles and alarms.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}

@@ -12,8 +12,7 @@ const (
 	followPause = 5 * time.Minute
 )
 
-// backups returns a [Finding] if the next backup is late. It also records in c the time of the last backup, and whether
-// "backup follow" is running.
+// backups returns a [Finding] if the next backup is late. It also sets c.LastBackup and c.Followed.
 func (c *Cluster) backups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
@@ -22,8 +21,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// Without a health report, m's backups are unknown. One may have just been taken, so do not warn that a
-			// backup is late.
+			// m may have just served a backup, so do not warn.
 			knownSince = now
 			continue
 		}
@@ -66,8 +64,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	return []Finding{f}
 }
 
-// regularInterval returns the median interval between consecutive backups, among the last maxBackups. It returns 0 if
-// there are too few backups, or if they do not appear to run on a schedule.
+// regularInterval returns the median interval between the last maxBackups backups, or 0 if they show no schedule.
 func regularInterval(times []time.Time) time.Duration {
 	if len(times) < maxBackups {
 		return 0
@@ -78,8 +75,7 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Very short or uneven intervals between backups suggest manual backups, which do not predict the next one.
-	// Intervals are uneven if they differ by more than 10%. Allow some slack, because a member may record a backup up
+	// Very short or uneven intervals suggest manual backups. Allow some slack, because a member may record a backup up
 	// to sampleInterval late.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
