@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// pointQueue batches the linearizable reads that must ask the sequencer which state to read (a [revline.Point]). Reads
-// that arrive during one call to the sequencer share the next call.
+// pointQueue batches linearizable reads. Reads that arrive during one call to the sequencer share the next call.
 type pointQueue struct {
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
 	waiting []*pointWait
@@ -54,8 +53,7 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints asks the sequencer for the revision to read at (a [revline.Point]), and passes the answer to all the reads
-// that were waiting before it asked. It repeats this until no read is waiting.
+// askPoints asks the sequencer for one [revline.Point] per batch of waiting reads, until no read is waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {
@@ -78,17 +76,15 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// askMinCoreIndex is the value that a methodPoint request appends to ask for [revline.Point.MinCoreIndex].
+// askMinCoreIndex, in a methodPoint request, asks for [revline.Point.MinCoreIndex].
 //
-// methodPoint is the peer RPC that fetches the [revline.Point] for a linearizable read. Its encoding is part of the
-// protocol between members. All fields are uvarints. Older releases omit those in brackets:
+// The encoding is part of the protocol between members. All fields are uvarints. Older releases omit those in brackets:
 //
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
 const askMinCoreIndex = 1
 
-// remotePoint asks the sequencer for a [revline.Point]: the revision to read at, and the log indexes that the groups
-// must apply first.
+// remotePoint fetches a [revline.Point] from the sequencer on another member.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, request)
@@ -139,15 +135,14 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Send recordsIndex as MinCoreIndex, so that the read waits for the latest change to users and other records.
-		// Otherwise a lagging member would check permissions against outdated users.
+		// Make the read wait for the latest records, or a lagging member would check permissions against outdated
+		// users.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil
 }
 
-// localPoint confirms that this member is still the sequencer, and returns the [revline.Point] at which to serve a
-// linearizable read of the given groups.
+// localPoint confirms that this member is still the sequencer, and returns the point for a linearizable read.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
 	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.

@@ -27,29 +27,23 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Clients may have seen a revision above the closed one, because one group can be ahead of the others. Read at the
-	// higher revision if the requested groups have applied it, so that clients do not see the revision go back. Only a
-	// former sequencer does this, because it knows which of its changes are still unapplied.
+	// Clients may have seen a revision above the closed one. Read at it if possible, so that the revision does not go
+	// back. Only a former sequencer can tell whether the groups have applied it.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// A lagging group did not catch up in time. Fall back to an older revision that the requested groups have fully
-		// applied.
-		//
-		// Clients may see the revision in the response header go back. But a read within one group never returns older
-		// data than an earlier read did.
+		// A group did not catch up in time, so fall back to an older revision. The header's revision may go back, but a
+		// read within one group never returns older data than before.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision: the revision up to which this member has applied every change.
-//
-// Clients may already have seen a higher revision, because one group can have applied more than the others. To keep
-// clients from seeing the revision go back, closedRevision first waits up to an election timeout for the other groups.
+// closedRevision returns the closed revision. If clients may have seen a higher one, it first waits up to an election
+// timeout to catch up.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -62,16 +56,14 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// Wait until this member has applied everything up to the compacted revision. This wait has no timeout: lower
-	// revisions are compacted, so the read cannot fall back to one.
+	// This wait has no timeout, because the read cannot fall back below the compacted revision.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck waits with waitFn, but gives up with errStuck if this member stops catching up (see
-// [readPath.isStuck]). To check that, it restarts waitFn every Config.TickInterval.
+// unlessStuck waits with waitFn, which it restarts every tick. It returns errStuck if this member stops catching up.
 func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -84,15 +76,13 @@ func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context
 	return errStuck
 }
 
-// isStuck reports whether this member has stopped catching up. If so, a read should stop waiting. Progress is measured
-// by the closed revision, up to which this member has applied every change.
+// isStuck reports whether a read should stop waiting for the closed revision to advance.
 func (rp *readPath) isStuck() bool {
 	still := rp.health.stalledFor(&rp.health.closing)
 	if still == 0 {
 		return false
 	}
-	// The closed revision is not advancing. Without a quorum, give up at once. With a quorum, the sequencer keeps
-	// waiting, and other members give up after an election timeout.
+	// The sequencer keeps waiting as long as it has a quorum.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

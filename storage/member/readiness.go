@@ -15,13 +15,12 @@ type readiness struct {
 	*env
 	backend *backend
 
-	// firstPromise is the revision that this member must reach to count as caught up. It is the first closed revision
-	// ([revline.Promise.Closed]) that the core group's leader sends to this member, and is 0 until then.
+	// firstPromise is the revision of the first promise from core's leader, or 0. The member has caught up once it
+	// reaches this revision.
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
-	// published is set once the cluster has recorded this member's name and client URLs, and this member has caught up
-	// on the cluster's records, such as users (see awaitRecords).
+	// published is set once Member.publish has succeeded.
 	published  atomic.Bool
 	ready      chan struct{}
 	closeReady sync.Once
@@ -57,8 +56,8 @@ func (rd *readiness) wait(ctx context.Context) error {
 	}
 }
 
-// publish records this member's name and client URLs in the cluster, as soon as there is a sequencer. Readiness waits
-// for this step, so that the member list of a started cluster has all URLs.
+// publish records this member's name and client URLs in the cluster. Readiness waits for it, so that the member list of
+// a started cluster has all URLs.
 func (m *Member) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
@@ -70,8 +69,7 @@ func (m *Member) publish(ctx context.Context) {
 		}
 	}
 	m.reconfig.waitInSync(ctx)
-	// If this is the cluster's only member, raise the format level before reporting readiness, so that the first
-	// clients can use all features.
+	// A sole member raises the format level before it is ready, so that the first clients can use all features.
 	if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 		if err := m.formats.maybeRaise(ctx); err != nil {
 			m.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", m.Formats(), "error", err)
@@ -83,8 +81,8 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the cluster's current records, such as its users. Catching up to a revision
-// is not enough, because changing a record does not create a revision.
+// awaitRecords waits until this member has the current records. Waiting for a revision is not enough, because records
+// have none.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
@@ -92,15 +90,13 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. A timeout would make the caller retry, and each retry would wait for a later log index. A
-	// lagging member might then never catch up.
+	// Use no timeout. Each retry would wait for a later index, so a lagging member might never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 
 // tryPublish records this member's name and client URLs in the cluster, unless the cluster already has them.
 func (m *Member) tryPublish(ctx context.Context) error {
-	// Get the member list from the sequencer. After a crash, the local list may lack the name and URLs that this
-	// member published before the crash.
+	// Ask the sequencer, because the local list may be stale after a crash.
 	members, err := m.LinearizableMembers(ctx)
 	if err != nil {
 		return err

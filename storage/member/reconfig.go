@@ -47,8 +47,7 @@ type reconfig struct {
 
 	// changeSem serializes membership changes, because raft accepts only one at a time.
 	changeSem chan struct{}
-	// unsettled is set while the outcome of a proposed membership change is unknown. The change may still be in the
-	// core group's log, waiting to be applied.
+	// unsettled is set while the outcome of a proposed membership change is unknown.
 	unsettled atomic.Bool
 }
 
@@ -60,8 +59,7 @@ type memberChange struct {
 	// Publish is set if Kind is UpdateMember and the change sets the member's name and client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again marks a retry after an attempt whose outcome is unknown. If the change turns out to be applied already, the
-	// retry succeeds without repeating it.
+	// Again marks a retry, which succeeds if the change is already applied.
 	Again bool `json:"again,omitempty"`
 }
 
@@ -75,8 +73,7 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The new ID may collide with a removed member's ID, which must never be reused. An ID is a hash of the URLs
-		// and of the time in seconds, so retry with a time that is one second later.
+		// The ID may belong to a removed member. Derive another one from the next second.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -116,23 +113,20 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
-			// This member might never apply its own removal, because the other members no longer talk to it. So drop
-			// this member from the result, in case the local member list still includes it.
+			// This member might never apply its own removal, so the local list may still include it.
 			isThis := func(i Info) bool { return i.ID == rc.id.MemberID }
 			return slices.DeleteFunc(rc.membership.list(), isThis), nil
 		}
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
 		}
-		// During a membership change the sequencer often loses its leadership or its connection. Send the change again,
-		// marked as a retry, because the first attempt may have taken effect.
+		// The sequencer is often lost during a membership change. The attempt may still have taken effect.
 		change.Again = true
 	}
 	return decodeMembers(reply)
 }
 
-// serveLinearizableMembers implements LinearizableMembers on the sequencer. It first confirms that this member is still
-// the sequencer. That guarantees that the member has applied every acknowledged membership change.
+// serveLinearizableMembers implements LinearizableMembers on the sequencer.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -187,14 +181,13 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// settle waits for the outcome of an earlier membership change whose caller gave up. That change may still be pending
-// in core's log, and the next change must be validated against the resulting membership.
+// settle waits for the outcome of an abandoned membership change, so that the next one is checked against the right
+// members.
 func (rc *reconfig) settle(ctx context.Context) error {
 	if !rc.unsettled.Load() {
 		return nil
 	}
-	// Propose an empty entry, and wait until it is applied. Entries are applied in order, so the outcome of any pending
-	// membership change is then known.
+	// Once a new, empty entry is applied, no earlier change can be pending.
 	var applied atomic.Bool
 	err := rc.proposeUntil(ctx, applied.Load, func() {
 		rc.backend.core.SpreadCommitIndex(func() {
@@ -206,17 +199,11 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry makes the members record on disk that a membership change is committed. Otherwise, after a crash,
-// they could restart with the old membership, and a majority of the new one might be unable to elect a leader.
-//
-// A member defers saving its commit index until it appends an entry. So commitExtraEntry proposes an empty entry in
-// each group, and waits up to an election timeout for these entries to be applied.
+// commitExtraEntry commits an empty entry in each group, because members save their commit index when they append.
+// Otherwise they could restart with the old membership after a crash, and be unable to elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// The empty entry ensures that every majority includes a member that knows of the commit. Skip the entry in two
-	// cases:
-	//   - With at most two voters, every majority includes all voters anyway.
-	//   - Without a quorum, the entry cannot commit. For example, an added member has not started yet. This member is
-	//     then about to lose its leadership, so acknowledge the membership change now, as etcd does.
+	// With at most two voters, every majority already includes a member that knows of the commit. Without a quorum, the
+	// entry cannot commit, so acknowledge the change now, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -243,8 +230,7 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	return err
 }
 
-// isApplied reports whether core has already applied the given membership change. If the change only updates a
-// member, isApplied always returns false. That is safe, because repeating an update does no harm.
+// isApplied reports whether core has applied the change. It is always false for an update, which is safe to repeat.
 func (rc *reconfig) isApplied(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -265,9 +251,7 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// The sequencer must not remove itself, so hand its role to another member first. A sequencer that removed
-		// itself could stop while the groups still need its vote. In a cluster of two, the remaining member might then
-		// never learn that the removal is committed.
+		// Hand over first. A sequencer that removed itself could stop while the groups still need its vote.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -287,8 +271,7 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// A member joins core first, and leaves core last. So every group's members are a subset of core's, and core has
-	// the addresses of them all (docs/protocol.md, 8).
+	// A member joins core first and leaves it last, so that core has every replica's address (docs/protocol.md, 8).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err
@@ -325,8 +308,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	return err
 }
 
-// reconcileReplicas changes the replicas of every group except core to match the given set. It proposes one
-// configuration change at a time.
+// reconcileReplicas changes the replicas of every group except core to the given set.
 func (rc *reconfig) reconcileReplicas(ctx context.Context, to group.Replicas) error {
 	for _, r := range rc.backend.replicas[1:] {
 		err := rc.proposeUntil(ctx,
@@ -365,8 +347,7 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 	return 0, 0, false
 }
 
-// proposeUntil calls propose repeatedly until isDone returns true. One proposal might not be enough: raft drops a
-// configuration change while the previous change is not yet applied.
+// proposeUntil calls propose until isDone returns true. Raft drops a configuration change while another is pending.
 func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
@@ -390,15 +371,12 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	}
 }
 
-// reconcileWithCore keeps the raft membership of every group equal to that of the core group. This completes any
-// membership change that a crash has interrupted.
+// reconcileWithCore keeps every group's replicas equal to core's. This completes changes that a crash interrupted.
 func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// The removal of a member reaches the other groups first, and core last. While the removal is pending in
-			// core, copying core's members would add the removed member to the other groups again. So wait for any
-			// pending change first.
+			// Settle first, or a removal that is still pending in core would be undone in the other groups.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

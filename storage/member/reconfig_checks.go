@@ -67,9 +67,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, the healthy voters alone must form a quorum of the enlarged cluster, in case the new member never
-	// starts. This check also applies when the new member is a learner. A cluster with one voter is exempt, because
-	// it could otherwise never grow.
+	// As in etcd, the healthy voters alone must form a quorum of the enlarged cluster, even if the new member is a
+	// learner. A single voter is exempt, or the cluster could never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}

@@ -12,8 +12,7 @@ import (
 const (
 	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is the number of entries by which a learner may lag and still count as caught up. With a lag
-	// this small, the missing entries might simply be on their way to the learner.
+	// maxInflightEntries is how many entries the learner may lack, since they might be on their way.
 	maxInflightEntries = 16
 )
 
@@ -48,8 +47,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or is a learner that has caught up in every group. Tools promote a
-// learner as soon as it reports readiness, so the member must call waitInSync before it reports readiness.
+// waitInSync waits until this member is a voter, or a learner that has caught up in every group. Readiness waits for
+// it, because tools promote a learner as soon as it is ready.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)
@@ -66,8 +65,7 @@ type caughtUpRequest struct {
 	Learner uint64 `json:"learner"`
 }
 
-// askCaughtUp returns ErrLearnerNotReady if a learner has not caught up in one raft group. It asks the group's leader,
-// because only the leader tracks the learner's progress.
+// askCaughtUp runs isCaughtUp on the group's leader, which alone tracks the learner's progress.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	leader := rc.backend.replicas[q.Place].Status().Leader
 	if leader == rc.id.MemberID {
@@ -96,8 +94,7 @@ func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, 
 	return nil, rc.isCaughtUp(ctx, q)
 }
 
-// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable, or too far behind in the log of the group that q
-// names. isCaughtUp runs on that group's leader, and answers askCaughtUp.
+// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable, or too far behind in the group.
 func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	all, err := rc.backend.replicas[q.Place].progress(ctx)
 	if err != nil {

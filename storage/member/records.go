@@ -15,16 +15,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records caches the internal tables, such as the table of users or of alarms (see storage/mvcc/records.go). It reads
-// them from this member's replica of the core group.
+// records caches the tables of records from this member's replica of core (see storage/mvcc/records.go).
 type records struct {
 	*env
 	backend *backend
 	seq     *sequencerLink
 
 	mu sync.Mutex // held while reading a table from core's store or replacing rs.tables
-	// tables has an entry for each table that was ever read. The entry is nil if the table must be read again. The
-	// map is replaced and never modified, so that a request's lookup takes no lock.
+	// tables has an entry for each table that was ever read, which is nil once invalidated. The map is copied on write,
+	// so lookups take no lock.
 	tables atomic.Pointer[map[string]*table]
 	// changed is notified after any of the tables has changed.
 	changed notifier
@@ -60,8 +59,7 @@ func (rs *records) invalidate(tables []string) []string {
 	return tables
 }
 
-// recordsChanged is called with the tables that have changed in the core group, or with nil if any table may have
-// changed.
+// recordsChanged is called with the tables that have changed, or with nil if any may have.
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.invalidate(tables)
 	if slices.Contains(tables, MirrorTable) {
@@ -91,9 +89,8 @@ func (m *Member) recordsChanged(tables []string) {
 	m.records.changed.notify()
 }
 
-// Records returns this member's copy of a table of cluster data, such as users or alarms. It also returns the table's
-// version, which counts the changes to the table. The caller must not modify the rows. The call fails only if the disk
-// has failed or the member has stopped.
+// Records returns this member's copy of a table, and its version, which counts the table's changes. The caller must not
+// modify the rows. Records fails only if the disk has failed or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }
@@ -124,8 +121,7 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// Core may be changing the table right now, so we may cache stale rows. That is safe: core invalidates the cache
-	// after the change. We hold rs.mu, so the invalidation comes after us and drops those rows.
+	// A concurrent change cannot leave stale rows in the cache, because its invalidation waits for rs.mu.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -172,11 +168,8 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table with a compare-and-set on its version. It returns the new version once this
-// member has applied the change.
-//
-// If the version does not match, WriteRecords changes nothing and returns evaluate.ErrRecordsChanged. If it
-// returns an error that does not come from package evaluate, the change may or may not have been made.
+// WriteRecords changes a table, and returns the new version once this member has applied it. If version is not current,
+// it returns evaluate.ErrRecordsChanged. After an error from outside package evaluate, the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
@@ -189,8 +182,7 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Wait until this member has applied the write. wp.do does not ensure this: it waits for a revision, and writing
-	// records creates no revision.
+	// wp.do waits only for a revision, and writing records creates none.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

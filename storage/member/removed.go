@@ -7,8 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It also starts to refuse connections from former
-// members, once no group can need their votes any more (see stillNeeded).
+// load reads the members from core's state, and connects to them. It refuses former members that no group needs.
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
@@ -30,12 +29,10 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// We are about to refuse a former member, which makes it stop. First flush the state, so that the member's removal
-	// is durable in every group. Otherwise a crash could undo the removal here, and a group would wait for the stopped
-	// member's vote.
+	// A refused member stops, so make its removal durable first. Otherwise a group could wait for its vote after a
+	// crash.
 	//
-	// Do not flush any earlier. A flush also makes the deletion of the member's address durable. After a restart, a
-	// group that still needs the member could not reach it.
+	// Do not flush earlier, or a restart could lose the member's address while a group still needs it.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -77,9 +74,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A group needs a removed member as long as its configuration lists that member. The group may need the
-			// member again if the voters forget the removal in a power loss. A voter prevents this by flushing its own
-			// state. A non-voter cannot prevent it, so a non-voter treats every removed member as still needed.
+			// A non-voter treats every removed member as needed. The voters could forget the removal in a power loss,
+			// and only a voter's flush prevents that.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -90,9 +86,7 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running call of membership.load, which may have read a group's old configuration. Without the wait,
-	// we could return true just before that call records a removed member as not refused. The caller would then skip
-	// the reload that corrects this.
+	// Wait for a running load. It may have read an old configuration, and then the caller must load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

@@ -61,11 +61,11 @@ type BackupFiles struct {
 	Progress func(n int64)
 }
 
-// Restore creates a data directory from a backup, for one member of a new cluster. It restores keys and their
-// revisions, but not the old membership. All members must be restored from the same backup (see origin.go).
+// Restore creates a data directory from a backup, for one member of a new cluster. All members must be restored from
+// the same backup.
 //
-// A failed Restore leaves nothing behind. After a disk failure the caller must not close cfg.File, because a goroutine
-// may still be reading the file.
+// A failed Restore leaves nothing behind. After a disk failure the caller must not close cfg.File, which may still be
+// in use.
 func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -133,8 +133,8 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	return res, nil
 }
 
-// prepareCleanup returns an error if dir is not empty. Otherwise it returns a function that removes everything that
-// the restore creates there.
+// prepareCleanup checks that dir is missing or empty, and returns a function that removes the files of a failed
+// restore.
 func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error) {
 	names, err := fsys.List(dir)
 	switch {
@@ -155,8 +155,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 			return errors.Join(errs...)
 		}, nil
 	}
-	// The restore may create parent directories, too. The cleanup removes these only if they are empty, because another
-	// process may have put files there.
+	// Remove new parent directories only if they are empty. Another process may have put files there.
 	var made []string
 	top := dir
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
@@ -165,8 +164,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// Refuse a broken symbolic link. Such a link looks like a missing directory, so the cleanup after a failed restore
-	// would remove the link. A link is broken if its parent directory lists it but Stat fails.
+	// Refuse a broken symbolic link. It looks like a missing directory, so the cleanup would remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
 		// Call Stat again before reporting a broken link. Another process may have just created a directory of this
 		// name.
@@ -211,8 +209,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 		default: // Report only the first failure.
 		}
 	}
-	// Restore the rows on a separate goroutine, so that this function can return an error if the disk fails. After a
-	// disk failure, a call to Pebble may block forever or panic.
+	// Use a goroutine, because Pebble may block forever or panic after a disk failure.
 	go func() {
 		defer func() {
 			if p := recover(); p != nil {

@@ -16,8 +16,7 @@ const cachedScanKeys = 1000
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
-		// After ErrCompacted, atHead calls this closure again with a newer revision. The retry is safe: that error
-		// occurs only before the first key, so fn never receives a key twice.
+		// A retry by atHead cannot deliver a key twice, because ErrCompacted occurs only before the first key.
 		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err

@@ -23,8 +23,8 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail lets HashKV return the hash at the last compacted revision, even after the scrubber has deleted some of the
-	// hashed versions (see [mvcc.HashTail]). It is nil if there has been no compaction since the member started.
+	// tail lets HashKV answer at the compacted revision after the scrub. It is nil if there has been no compaction
+	// since the member started.
 	tail atomic.Pointer[mvcc.HashTail]
 	// progressed is notified whenever the scrubber may have deleted more compacted versions.
 	progressed notifier
@@ -56,8 +56,7 @@ func (s *scrubber) scrub(ctx context.Context) error {
 	defer s.backend.cache.LimitGrowth()()
 	for s.pending() && ctx.Err() == nil {
 		to := s.compactions.lastEffective()
-		// A bulk delete writes its tombstones in the background. Finish writing them first, because the scrub finds
-		// deleted keys by their tombstones.
+		// Finish bulk deletes first, because the scrub finds deleted keys by their tombstones.
 		if err := s.backend.finishDeletes(ctx, to); err != nil {
 			if ctx.Err() != nil {
 				return nil
@@ -82,8 +81,7 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// saveHashTail hashes the changes between the previous compaction and the one at rev, and saves the result in s.tail.
-// HashKV at rev covers these changes, but the scrubber is about to delete some of them.
+// saveHashTail hashes the changes between the previous compaction and rev for HashKV, before the scrub deletes any.
 func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil

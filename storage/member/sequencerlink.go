@@ -21,8 +21,7 @@ type sequencerLink struct {
 	local *sequencer.Sequencer
 	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
 	isLocal atomic.Bool
-	// recordsIndex is an index in the core group's log, at or after the latest change to the cluster's records, such as
-	// its users. A replica that has applied this index has the current records.
+	// recordsIndex is an index in core's log, at or after the latest change to the records.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier
@@ -65,9 +64,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs an RPC method on the sequencer. If the sequencer is lost during the RPC, call returns
-// group.ErrLeaderChanged, and the method might or might not have run. For idempotent methods, use sequencerLink.ask
-// instead.
+// call runs a method on the sequencer. If the sequencer is lost, it returns group.ErrLeaderChanged, and the outcome is
+// unknown. For idempotent methods, use ask.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -99,9 +97,7 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable makes sequencerLink.retry repeat an RPC whose sequencer was lost midway. It turns group.ErrLeaderChanged
-// into group.ErrNotSequencer, the only error that is retried. The first attempt may have succeeded, so the RPC must be
-// idempotent.
+// asRetryable makes sequencerLink.retry repeat an RPC whose sequencer was lost midway. The RPC must be idempotent.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer
@@ -109,12 +105,10 @@ func asRetryable(err error) error {
 	return err
 }
 
-// remote returns the ID of the sequencer, to which requests are forwarded. It returns 0 if the sequencer is unknown,
-// has gone silent, or is this member.
+// remote returns the sequencer's ID, or 0 if the sequencer is unknown, silent, or this member.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// If the leader's heartbeats are overdue, the leader may be dead, so make requests wait. A write that is sent
-	// to a dead leader fails, but a write that waits here can go to the next leader.
+	// A write that is sent to a dead leader fails, but one that waits here can go to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

@@ -22,9 +22,7 @@ import (
 
 // Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size to obtain the writer.
 //
-// The snapshot holds all groups at one revision. If a quorum is reachable, the snapshot includes every write
-// acknowledged before the call. Otherwise it is taken at the revision up to which this member has applied every change,
-// and may lack the latest writes.
+// The snapshot holds all groups at one revision. It may lack acknowledged writes if no quorum is reachable.
 func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {
 	if !m.hold() {
 		return group.ErrStopped

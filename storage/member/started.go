@@ -9,9 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// startedName is the name of an empty file that is created once core's state is on disk. The log and the state are in
-// subdirectories, which may be separate volumes. If they are empty but this file exists, the member is not new: it has
-// lost its data, or a volume is not mounted. Older releases ignore the file.
+// startedName names an empty file that is created once core's state is on disk. It distinguishes a new member from one
+// whose log and state are lost or not mounted. Older releases ignore it.
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.
@@ -30,11 +29,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the data directory has lost data. It detects two cases:
-//   - The member has run before, but has neither a log nor a state.
-//   - The directory was restored, but the restored data is missing.
-//
-// The caller passes the core group's applied position, and whether that group has a raft log.
+// CheckNotLost returns an error if the directory has lost the data of an earlier run or of a restore. applied and
+// hasLog describe core.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err
