@@ -84,8 +84,7 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxReported is the maximum number of resources with their own metrics. It is lower than maxResources because time
-// series are expensive for operators.
+// maxReported limits the resources with their own metrics, because time series are expensive.
 const maxReported = 200
 
 var (
@@ -121,19 +120,16 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// maxLabelBytes limits the length of a resource name in a metric label. It is enough for the API group plus the
-// plural name of any Kubernetes resource.
+// maxLabelBytes limits a resource name in a metric label. Any Kubernetes group and plural name fits.
 const maxLabelBytes = 320
 
-// resourcesToReport returns the resources that get metrics: first the built-in resources, then the custom
-// resources. Both parts are in the order of first use.
+// resourcesToReport returns the resources that get metrics. It prefers built-in resources, then older ones.
 func (m *resourceMetrics) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Skip resources that have had no events or reads. Also skip a resource if its name is a duplicate, is too long for
-	// a label, or is not valid UTF-8. Names are derived from keys, so a client can create any name.
+	// Names come from clients' keys, so they can be duplicates or invalid as labels.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
@@ -145,8 +141,7 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	return all[:min(len(all), maxReported)]
 }
 
-// lag returns the number of published revisions that the hub's goroutine has not processed yet, or 0 if there are no
-// watchers.
+// lag returns the number of published revisions that have yet to be fanned out to watchers.
 func (h *Hub) lag() int64 {
 	if h.watchers.Load() == 0 {
 		return 0

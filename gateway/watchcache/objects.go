@@ -24,8 +24,7 @@ const (
 	stepsPerCheck = 1024
 )
 
-// objects caches the current keys and values of one resource. It also keeps recently replaced versions, to serve reads
-// at recent revisions.
+// objects caches the keys and values of one resource, for reads at current and recent revisions.
 type objects struct {
 	buffer *eventBuffer
 	// total points to resources.bytes, the memory counter of the whole cache. The cached objects count toward it.
@@ -43,8 +42,7 @@ type objects struct {
 	next int64
 	// oldest is the sequence number of the oldest event that has an entry in o.replaced.
 	oldest int64
-	// replaced holds, for each recent event, the version of the key before that event. An entry is nil if the key did
-	// not exist.
+	// replaced holds the version that each recent event replaced, or nil for a new key.
 	replaced []*mvccpb.KeyValue
 	// bytes is the memory used by the versions in o.tree and o.replaced.
 	bytes int64
@@ -65,8 +63,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree of objects that was read from the store at the given revision. If the resource's [eventBuffer]
-// no longer holds all events after that revision, fill installs nothing and returns false.
+// fill installs a tree that was read from the store at revision. It returns false if o.buffer has dropped any later
+// event.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -81,8 +79,7 @@ func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int6
 	return true
 }
 
-// applyEvents applies the new events in the resource's event buffer to the tree, so that the buffer can then drop those
-// events.
+// applyEvents applies the buffer's new events to the tree, so that the buffer can drop them.
 func (o *objects) applyEvents() {
 	if !o.isLoaded() {
 		return
@@ -113,8 +110,7 @@ func (o *objects) growLocked(delta int64) {
 // isLoaded reports whether the keys are cached.
 func (o *objects) isLoaded() bool { return o.hasTree.Load() }
 
-// count returns the number of cached keys and their size. lag is the number of buffered events that have not been
-// applied to the cached keys yet.
+// count returns the number and size of the cached keys, and the number of unapplied events.
 func (o *objects) count() (keys, size, lag int64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -124,9 +120,8 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.buffer.end.Load() - o.next
 }
 
-// applyEventsLocked brings o.tree up to date by applying the new events in o.buffer. It drops the tree if some of
-// these events are no longer available, or if the tree outgrows o.maxBytes. ok reports whether a tree exists
-// afterwards.
+// applyEventsLocked brings o.tree up to date, and reports whether it could. It drops a tree that has missed events or
+// outgrown o.maxBytes.
 func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
@@ -154,8 +149,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// A read at a past revision undoes at most maxUndo changes, so it needs only that many entries of o.replaced. Let
-	// older entries accumulate, and drop many at once.
+	// Reads need only the last maxUndo entries. Drop older ones in batches.
 	if n := len(o.replaced) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -178,11 +172,10 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// changesAfterLocked returns the data needed to roll the cached objects back to revision: the later events, in order,
-// and the version that each event replaced. ok is false if any of these events or versions has been dropped, or if
-// there are more than maxUndo events.
+// changesAfterLocked returns the events after revision, in order, and the version that each replaced. ok is false if
+// revision is too old.
 //
-// REQUIRES: the objects are up to date (applyEventsLocked has succeeded).
+// REQUIRES: applyEventsLocked has succeeded.
 func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -245,8 +238,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// If a key changed several times after the given revision, use only the first change. The version that it
-		// replaced is the one that was current at that revision.
+		// Only a key's first change replaced the version that was current at revision.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})
@@ -257,15 +249,13 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	return cur, true
 }
 
-// undoEntry holds a key as it was at a past revision. A [cursor] uses it instead of the current version in the tree. kv
-// is nil if the key did not exist at that revision.
+// undoEntry holds a key as it was at a [cursor]'s revision. kv is nil if the key did not exist.
 type undoEntry struct {
 	key []byte
 	kv  *mvccpb.KeyValue
 }
 
-// cursor implements mvcc.Cursor for a view of the objects at one revision. It iterates over a copy of the tree, and
-// undoes the changes made after that revision.
+// cursor is an mvcc.Cursor over a copy of the tree. It undoes the changes made after its revision.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

@@ -7,18 +7,14 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues remembers the newest version of recently changed keys. When such a key changes again, the remembered
-// version supplies PrevKv without a read from the store.
-//
-// Hub.mu guards the cache. The hub must clear the cache whenever it skips an event.
+// previousValues caches the newest version of recently changed keys, to supply the PrevKv of their next change. Hub.mu
+// guards it. The hub must clear it whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the size of the cache. The size is overestimated: a key that changes three times counts three
-	// times, although only its newest version is kept.
+	// maxBytes limits the size of the cache. Every change counts, although only a key's newest version is kept.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
-	// young and old map keys to their newest versions. Changed keys are added to p.young. When p.young is full, it
-	// becomes p.old, and the former p.old is discarded. So keys that have not changed recently are forgotten.
+	// young and old are the cache's two generations. When young is full, it replaces old.
 	young map[string]*lastVersion
 	old   map[string]*lastVersion
 }
@@ -51,8 +47,7 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// If e's transaction has already written this key, previous is too new: PrevKv is the version from before the
-	// transaction. Returning nil is always safe, and only costs a read from the store.
+	// PrevKv must predate e's transaction. Returning nil is safe, and only costs a read from the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -101,8 +96,7 @@ func (a *attachments) setFull(e *Event, full []byte) {
 	a.countLocked(e, int64(len(full)))
 }
 
-// countLocked records that the previous value attached to e takes n bytes. It then drops the previous values of older
-// events until the total is within the limit.
+// countLocked records that e's previous value takes n bytes, and enforces the limit.
 func (a *attachments) countLocked(e *Event, n int64) {
 	if e.attached == 0 {
 		a.events = append(a.events, e)
@@ -110,8 +104,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Drop the events' cached previous values (PrevKv), in the order in which they were cached. Keep the last one,
-	// which is about to be used.
+	// Keep the newest value, which is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

@@ -3,17 +3,12 @@ package watchcache
 import "cmp"
 
 // A progress notification at revision R tells a client that all watchers of the stream have received every event up to
-// R. The client may resume from R, so R has two bounds:
-//   - R must be below every undelivered event.
-//   - R must be at least the highest revision that the client has seen (Stream.maxShown).
+// R. So R must be below every undelivered event. The client may resume from R, so R must also be at least the highest
+// revision that it has seen.
 //
-// Usually all events are delivered, and R is the hub's revision (Hub.fanned). But under constant load, the stream
-// might never run out of events to deliver, and there might never be a valid R. If watcher A has received revision 15
-// while watcher B still waits for 11, R must be both at least 15 and below 11. By the time B reaches 15, A has moved
-// on.
-//
-// So the stream sets a barrier, at 15 in this example: A pauses there until B has reached it too. The stream sets no
-// barrier while a watcher is catching up on old events, because that may take long.
+// Under constant load there might never be such an R: watcher A has received revision 15 while B still waits for 11,
+// and by the time B reaches 15, A has moved on. So the stream sets a barrier at 15, where A waits for B. It sets none
+// while a watcher is catching up, because that may take long.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. One Delivery may answer several
 // requests, but newer requests never delay the oldest pending one.
@@ -43,9 +38,7 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Read the hub's revision before w.queued. The hub queues a watcher for new events first, and raises its revision
-	// afterwards. The reads here are in the opposite order, so no undelivered event goes unnoticed (invariant 4 in
-	// doc.go).
+	// Read fanned before w.queued, or an undelivered event could go unnoticed (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -58,10 +51,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached returns the revision to report as w's progress, if w is up to date and has reached minRevision.
-//
-// If ok is false, try again after calling Stream.Next, or when Stream.Wake fires. Once the hub has reached minRevision,
-// it wakes the stream.
+// Reached is like Synced, but w must also have reached minRevision. If ok is false, try again after Stream.Next, or
+// when Stream.Wake fires.
 //
 // REQUIRES: minRevision >= w.start.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -108,8 +99,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// As in etcd, drop the request if there is no watcher, or if one starts above this revision. The client could
-		// otherwise resume that watch from before its start. Then try the next pending request, if any.
+		// As in etcd, drop this request, or the client could resume a watch from before its start. Try the next one.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

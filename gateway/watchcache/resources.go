@@ -22,30 +22,24 @@ type Resources interface {
 }
 
 const (
-	// maxResources limits the number of cached resources. Further resources are read from the store, as are keys that
-	// belong to no resource.
+	// maxResources limits the number of cached resources. The rest are read from the store.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. It is needed because clients choose the paths, and
-	// paths do not count against Config.MaxBytes.
+	// maxPathBytes limits a cached resource's path, which clients choose and Config.MaxBytes does not count.
 	maxPathBytes = 1024
-	// loadAfter is how many list requests must miss the cache before a resource's objects are loaded. A resource that
-	// is listed only once is not worth caching.
+	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
 	loadAfter = 2
 	// retryAfter is how many list requests must miss the cache before a failed load of a resource's objects is retried.
 	retryAfter = 100
-	// objectsShare limits one resource's objects to Config.MaxBytes/objectsShare bytes when they are loaded. Afterwards
-	// they may grow to twice that size.
-	//
-	// Larger resources are not worth caching. If they were cached, lists would need only a third less CPU time than
-	// with the store's block cache, and the memory use of a small store would more than double.
+	// objectsShare limits one resource's objects to Config.MaxBytes/objectsShare when loaded, and twice that later.
+	// Caching larger resources would save only a third of a list's CPU time, but more than double a small store's
+	// memory.
 	objectsShare = 8
-	// unusedAfter protects the objects of recently read resources. A resource's objects may be evicted for a newly
-	// loaded resource only after this many consecutive cache hits on other resources.
+	// unusedAfter is how many cache hits in a row must go to other resources before a load may evict a resource's
+	// objects.
 	unusedAfter = 100
 )
 
-// resource is the cache of one resource. It holds the recent events. If the resource is listed repeatedly and is small
-// enough, the cache also holds its objects.
+// resource caches one resource's recent events, and also its objects if it is small and listed repeatedly.
 type resource struct {
 	path, name string
 	buffer     eventBuffer
@@ -53,11 +47,10 @@ type resource struct {
 
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
-	// missedLists counts the list requests that have missed the cache since the last load of the objects. A new load
-	// starts when the count reaches loadAfter. A failed load makes the count negative, to delay the next attempt.
+	// missedLists counts the lists that have missed the cache since the last load. A failed load makes it negative, to
+	// delay the retry.
 	missedLists atomic.Int64
-	// lastRead is the value of resources.clock at this resource's last cache hit. That clock is a counter that advances
-	// with every hit on any resource.
+	// lastRead is the value of resources.clock, which counts all cache hits, at this resource's last hit.
 	lastRead atomic.Int64
 	loading  atomic.Bool
 
@@ -73,8 +66,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events limits the number of events in each resource's buffer, unless resources.sizes has another limit for the
-	// resource. A limit of zero disables the resource's cache.
+	// events and sizes are Config.BufferEvents and Config.BufferSizes.
 	events int
 	sizes  map[string]int
 
@@ -105,8 +97,8 @@ type resources struct {
 	loads sync.WaitGroup
 	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex
-	// loadMu lets only one resource load its objects at a time. A load's memory is counted only when the load
-	// finishes, so concurrent loads could together exceed the memory limit.
+	// loadMu serializes loads of objects. A load's memory is counted only at its end, so concurrent loads could exceed
+	// the limit.
 	loadMu sync.Mutex
 }
 
@@ -127,17 +119,13 @@ func (rs *resources) close() {
 // get returns the resource of a path, or nil if it has not been created yet.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// getOrCreate returns the resource of a path, and creates the resource if needed. The result is nil if the path is nil
-// or too long, if caching is disabled for the resource, or if a new resource would exceed maxResources.
+// getOrCreate returns the resource of a path, creating it if needed, or nil if the path cannot be cached.
 func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Use the same load of the map for the lookup and for the maxResources check. The second attempt below, under the
-	// lock, does so too.
-	//
-	// With two separate loads, another goroutine could add this very resource in between, and fill the map. The result
-	// would then be nil, and the resource's buffer would silently miss an event.
+	// The lookup and the maxResources check must use the same copy of the map. Otherwise this resource could take the
+	// last slot in between, and its buffer would miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -217,15 +205,14 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// invalidate drops the cached events and objects of each resource that the bulk delete b touches. This cached data
-// would be stale, because a bulk delete's events never reach the resources' caches.
+// invalidate empties the cache of each resource that b touches, because a bulk delete's events never reach these
+// caches.
 //
 // REQUIRES: Hub.publishMu is held.
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// The bulk delete may also have touched resources that have no cache yet. If such a resource gets a cache later,
-	// its cached events must start after b.revision.
+	// b may also touch resources that have no cache yet.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -237,17 +224,15 @@ func (rs *resources) invalidate(b *bulk) {
 	}
 }
 
-// shrinkBuffers halves the largest per-resource event buffers ([eventBuffer]) until the total size of all these buffers
-// is within the memory limit for recent events.
+// shrinkBuffers halves the largest event buffers until the total is within the limit.
 func (rs *resources) shrinkBuffers() {
 	for {
 		size, limit := rs.eventBytes.Load(), rs.recent.limit(rs.maxBytes)
 		if size <= limit {
 			return
 		}
-		// Skip the small buffers: those that use at most half of limit/len(all). Together they hold at most half of the
-		// limit, so the large buffers hold more than half. Halving the large ones thus frees about a quarter of the
-		// limit or more, which makes shrinking rare.
+		// Skip the small buffers, which together hold at most half of the limit. Halving the rest frees about a quarter
+		// of it, so shrinking is rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
@@ -258,8 +243,7 @@ func (rs *resources) shrinkBuffers() {
 	}
 }
 
-// makeRoom reduces the size of the cache to rs.maxBytes. It first evicts cached objects, starting with the resource
-// that has gone unread the longest. If that is not enough, it drops the oldest events of r.
+// makeRoom shrinks the cache to rs.maxBytes. It evicts objects first, and then r's oldest events.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {
@@ -278,8 +262,7 @@ func (rs *resources) evict(r *resource) {
 	r.objects.clear()
 }
 
-// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It never returns the
-// resource that is passed as the argument.
+// leastRecentlyRead returns the resource, other than skip, whose cached objects have gone unread the longest.
 func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != skip && r.objects.isLoaded() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
@@ -302,8 +285,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend adds the events that Hub.preload has read at startup to the front of their resources' buffers. The events
-// cover the revisions (base, to]. prepend is called only once.
+// prepend adds the preloaded events of the revisions (base, to] to the front of their resources' buffers. It is called
+// only once.
 //
 // REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
@@ -352,8 +335,8 @@ func (rs *resources) recordListMiss(r *resource) {
 	})
 }
 
-// startLoad calls the given function on a new goroutine, with a context that is cancelled when the hub closes. If the
-// hub is already closed, startLoad does nothing and returns false.
+// startLoad runs load on a new goroutine, and cancels it when the hub closes. It returns false if the hub is already
+// closed.
 func (rs *resources) startLoad(load func(context.Context)) bool {
 	rs.startMu.Lock()
 	defer rs.startMu.Unlock()
@@ -433,8 +416,7 @@ func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	return cachingReader{store, &h.resources}
 }
 
-// canServe reports whether the cache may serve a read at revision. The revision must be published to the cache, and not
-// compacted.
+// canServe reports whether the cache may serve a read at revision.
 func (cr cachingReader) canServe(revision int64) bool {
 	return revision <= cr.rs.published.Load() && revision >= cr.Compacted()
 }

@@ -12,35 +12,27 @@ type span struct {
 
 	// fresh holds new events until flush appends them to span.log. Hub.mu guards it.
 	fresh []*Event
-	// listed is true while the span is in the queue Hub.logs. The hub trims old events from the spans in that queue.
-	// Hub.mu guards this field.
+	// listed is set while the span is in Hub.logs. Hub.mu guards it.
 	listed bool
 	// spare is an empty slice that takeIdleLocked reuses, to save an allocation. The hub's goroutine owns it.
 	spare []*Watcher
 
-	// mu guards the fields below, and Watcher.place. It may be taken while Hub.mu is held. No other lock is taken while
-	// mu is held.
+	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] holds the span's recent events. They are numbered consecutively, and log[head] has the sequence number
-	// span.base.
-	//
-	// An event stays until all watchers have read it. It is dropped earlier if the log exceeds maxEvents, or if the
-	// event is too old for the hub's [window].
+	// log[head:] holds the events that some watcher may still need, with sequence numbers from base on. Events are
+	// dropped early if they exceed maxEvents or leave the [window].
 	log  []*Event
 	head int
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round counts how often the hub has taken all watchers out of span.idle. A watcher copies the count on entering
-	// that list, so that the watcher can tell later whether it is still in the list.
+	// round counts how often the hub has emptied span.idle. See Watcher.round.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
-	// ended is set if the hub removed the span while the span still had watchers. These watchers must catch up by
-	// themselves.
+	// ended is set if the hub has removed the span. Its watchers must catch up by themselves.
 	ended bool
-	// endedAt is the revision after which the span got no more events, because of a bulk delete or because the hub fell
-	// behind the window. It is valid only if span.ended is set.
+	// endedAt is the last revision that an ended span covers.
 	endedAt int64
 }
 
@@ -67,8 +59,8 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves the new events in sp.fresh to the span's log. It returns the watchers that were idle, which now have
-// events to read. The hub's goroutine calls flush with Hub.mu held.
+// flush moves sp.fresh to the log, and returns the idle watchers to wake. The hub's goroutine calls it with Hub.mu
+// held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -91,11 +83,10 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish stops live delivery to the span after the given revision, and empties its log. Its watchers must then catch up
-// by themselves, so the caller must wake the idle ones, which finish returns. The hub's goroutine calls finish with
-// Hub.mu held.
+// finish ends the span at revision, empties its log, and returns the idle watchers to wake. The hub's goroutine calls
+// it with Hub.mu held.
 //
-// REQUIRES: all of the span's events up to the given revision have been added to the log.
+// REQUIRES: the span's events up to revision have been flushed.
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -119,9 +110,7 @@ func (sp *span) dropUpTo(rev int64) bool {
 	return sp.head < len(sp.log)
 }
 
-// dropLocked drops the n oldest events from the span's log. A watcher that has not read them must then catch up by
-// itself. The watcher notices the loss because its cursor is below sp.base, the sequence number of the oldest remaining
-// event.
+// dropLocked drops the n oldest events. A watcher that has not read them falls behind.
 func (sp *span) dropLocked(n int) {
 	clear(sp.log[sp.head : sp.head+n])
 	sp.head += n
@@ -139,10 +128,9 @@ func (sp *span) dropLocked(n int) {
 	}
 }
 
-// parkLocked adds w to the span's idle watchers, which wait for new events. If all watchers are then idle, it clears
-// the span's event log.
+// parkLocked adds w to the span's idle watchers.
 //
-// REQUIRES: w has read the whole event log.
+// REQUIRES: w has read the whole log.
 func (sp *span) parkLocked(w *Watcher) {
 	w.cursor = sp.endSeqLocked()
 	w.round, w.place = sp.round, len(sp.idle)

@@ -5,8 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// index finds the spans that contain a key. It uses a map for single keys and a tree for ranges. Watchers of the same
-// keys share one span. Hub.mu guards the index.
+// index finds the spans that contain a key. Hub.mu guards it.
 type index struct {
 	exact  map[string]*span
 	ranges map[rangeKey]*span
@@ -15,9 +14,8 @@ type index struct {
 
 type rangeKey struct{ key, end string }
 
-// node is a node of a treap: a binary search tree, ordered by (key, end), that is also a heap ordered by priority. Each
-// node stores the greatest range end in its subtree, so that a search for a key can skip subtrees that end before that
-// key.
+// node is a node of a treap ordered by (key, end). maxEnd is the greatest range end in its subtree, and lets a search
+// skip the subtree.
 type node struct {
 	span        *span
 	maxEnd      []byte // nil means unbounded

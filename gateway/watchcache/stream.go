@@ -13,8 +13,7 @@ import (
 
 // Watch describes the events that a watcher wants.
 type Watch struct {
-	// Key and End select the keys, as in etcd. End is exclusive. An empty End means only Key, and "\x00" means all keys
-	// from Key on. The caller must not modify the slices afterwards.
+	// Key and End are etcd's key and range_end. The caller must not modify them afterwards.
 	Key, End []byte
 	// Start is the first revision to watch. Zero means the revision after the current one.
 	Start int64
@@ -40,13 +39,12 @@ type Watcher struct {
 	next int64
 	// lastDelivered is the revision of the last delivery. Only Watcher.check uses it.
 	lastDelivered int64
-	// span points to the watched key range and its log of recent events. It is nil while the watcher is catching up on
-	// past events.
+	// span supplies the watcher's live events. It is nil while the watcher is catching up.
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set while the stream knows of no unread events for the watcher. The flag reflects only the stream's own
-	// view, so it stays set while the hub's notice of new events waits in Stream.inbox (see Watcher.queued).
+	// idle is set while the stream knows of no unread events for the watcher. It stays set while the watcher is in
+	// Stream.inbox.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -57,8 +55,7 @@ type Watcher struct {
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards the fields cursor, round and place.
 	cursor int64
-	// round is a copy of span.round from when the watcher entered the list span.idle. If the two differ, the watcher is
-	// no longer in that list.
+	// round is span.round as of when the watcher entered span.idle. If the two differ, it has left that list.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -66,8 +63,7 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is a revision below which the watcher has no unread events. The field is valid while the watcher is in
-	// the stream's inbox, and is guarded by Stream.mu.
+	// queuedFrom is a lower bound on the revisions of a queued watcher's unread events. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -92,8 +88,7 @@ type Delivery struct {
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
-	// Compacted, if not 0, is the revision of a compaction that has ended the watch. Events is then empty, and the
-	// watcher has been removed.
+	// Compacted, if not 0, is the revision of a compaction that has removed the watcher. Events is then empty.
 	Compacted int64
 }
 
@@ -109,8 +104,7 @@ const (
 	More
 )
 
-// maxSteps limits the work of one call of Next. At the limit, Next returns [More]. Serving a watcher is one step, or
-// several if the watcher is catching up on past events.
+// maxSteps limits the work that Next does before it returns [More]. Serving a live watcher is one step.
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
@@ -129,25 +123,22 @@ type Stream struct {
 	// work[workAt:] holds the watchers that Next has yet to serve in its current cycle over the watchers.
 	work   []*Watcher
 	workAt int
-	// nextWork holds the watchers for the next cycle of [Stream.Next].
-	// Invariant: a watcher that is not idle (Watcher.idle) appears exactly once, in s.work[s.workAt:] or s.nextWork.
+	// nextWork holds the watchers for the next cycle.
+	// Invariant: a watcher that is not idle appears exactly once, in work[workAt:] or nextWork.
 	nextWork []*Watcher
 
 	// maxShown is the highest revision that the stream has reported to its client in any response.
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the minimum revision that the stream must report in answer to the oldest pending progress request.
-	// It is 0 if no request is pending.
+	// minProgress is the lowest revision that answers the oldest pending progress request, or 0 if there is none.
 	minProgress int64
-	// lastRequested is the minimum revision that the stream must report in answer to the newest progress request: the
-	// current revision when that request arrived. The field is separate from Stream.minProgress, so that new requests
-	// cannot keep postponing the answer to an old one.
+	// lastRequested is like minProgress, for the newest request.
 	lastRequested int64
 	// newRequest is set if there is a progress request that Next has not yet tried to answer.
 	newRequest bool
-	// barrier, if not 0, is a revision that no watcher may pass until the stream has reported progress. Progress must
-	// not be below an event already sent, so fast watchers must wait for slow ones. See progress.go.
+	// barrier, if not 0, is a revision that no watcher may pass until the stream has reported progress. See
+	// progress.go.
 	barrier int64
 	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
@@ -156,8 +147,7 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of the events in Stream.events.
 	bytes int
-	// pendingEvents is the number of events in the last Delivery. They count as pending in the hub's metrics until
-	// finishDelivery counts them as sent.
+	// pendingEvents is the number of events in the last Delivery that are not yet counted as sent.
 	pendingEvents int64
 	// hits is a reusable buffer for the events found in a watcher's key range.
 	hits []keyedEvent
@@ -186,9 +176,7 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether another delivery is likely to follow at once. Successive calls of [Stream.Next] go through
-// the watchers that have work, in cycles. InCycle is true if the current cycle has a next watcher, and that watcher is
-// not catching up on past events.
+// InCycle reports whether another delivery is likely to follow at once, because a live watcher is next in the cycle.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
@@ -215,8 +203,7 @@ func (s *Stream) unlockAndWake() {
 // Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: increment h.watchers before loading the current revision. Otherwise a concurrent Publish could see no
-	// watchers, and fail to wake the hub for events that this watcher needs.
+	// NB: increment h.watchers before loading the revision, or a concurrent Publish might not wake the hub.
 	size := int64(len(watch.Key) + len(watch.End))
 	if n, total := h.watchers.Add(1), h.keyBytes.Add(size); n > h.cfg.MaxWatchers || total > h.cfg.MaxWatchKeyBytes {
 		h.watchers.Add(-1)
@@ -409,8 +396,7 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle starts the next cycle, in which each watcher is served at most once. It reports whether there is any
-// watcher to serve. If there is none, the stream sleeps until the hub wakes it.
+// beginCycle starts the next cycle. If no watcher has work, it marks the stream as sleeping and returns false.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -418,9 +404,7 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone two kinds of watchers to the next cycle:
-		//   - Watchers that have reached the revision s.barrier. They pause there until the stream can report progress.
-		//   - Watchers that wait for the events of a bulk delete.
+		// Postpone the watchers that wait at the barrier or for a bulk delete.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -435,12 +419,10 @@ func (s *Stream) beginCycle() bool {
 	return len(s.work) > 0
 }
 
-// read takes w's next events from the span's log, and appends them to s.events. It returns the revision of the last
-// event appended.
+// read appends w's next events from the span's log to s.events, and returns the last one's revision.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	// Hub.fanned is the revision up to which the hub has distributed events. Load it before reading sp.log, so that the
-	// log is complete up to the loaded revision. See invariant 4 in doc.go.
+	// Load fanned first, so that sp.log is complete up to it (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {

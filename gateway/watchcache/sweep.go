@@ -2,8 +2,7 @@ package watchcache
 
 import "math"
 
-// Sweep forgets each resource that has had no events or reads since the previous Sweep, such as the resource
-// of a deleted CRD. Sweep frees the resource's memory and metrics, and so makes room for another resource.
+// Sweep forgets the resources that have had no events or reads since the previous Sweep, such as deleted CRDs.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -12,8 +11,7 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so the events of resources that did not fit have been ignored. If such a resource gets an
-		// [eventBuffer] later, that buffer must start after the ignored events.
+		// Resources that did not fit have missed events, so new buffers must start after those events.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -38,8 +36,7 @@ func (b *eventBuffer) retire() (last int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.dropLocked(len(b.events) - b.head)
-	// This event buffer gets no further events, but a reader may still have a pointer to it. Move its start past all
-	// revisions, so that further reads fail.
+	// A reader may still hold b, so make all further reads fail.
 	last, b.start = b.start, math.MaxInt64
 	return last
 }
