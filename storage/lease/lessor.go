@@ -23,17 +23,16 @@ var (
 	ErrExists = errors.New("lease already exists")
 	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that this Lessor is not the primary (the core group's leader), and so cannot serve the
-	// request. The request had no effect, and may be sent to the new primary.
+	// ErrNotPrimary means that this member does not lead core. The request had no effect, and may be sent to the
+	// primary.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond spreads out expiries after a leader change, which restarts all countdowns at once. As
-	// in etcd, it is three quarters of the 1000 leases that etcd can revoke per second. The rest is left for leases
-	// that are granted or renewed later.
+	// defaultMaxExpiriesPerSecond spreads out expiries after a leader change. As in etcd, it is three quarters of
+	// etcd's revocation rate, which leaves room for newer leases.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -43,8 +42,7 @@ const (
 	checkpointGrain = time.Second
 )
 
-// forever is the expiry of every lease while this member is not the primary (see [Lessor.Promote]). Leases expire only
-// on the primary.
+// forever is the expiry of every lease while this member is not the primary.
 const forever = time.Duration(math.MaxInt64)
 
 // Config configures a Lessor. Every field has a usable zero value.
@@ -62,8 +60,7 @@ type Config struct {
 	Registerer prometheus.Registerer
 }
 
-// MinTTL returns etcd's minimum TTL, in seconds, for an election timeout of electionTicks heartbeat ticks. A shorter
-// lease could expire during an election, before its client can renew it.
+// MinTTL returns etcd's minimum TTL, in seconds. A shorter lease could expire during an election.
 func MinTTL(tick time.Duration, electionTicks int) int64 {
 	return int64(math.Ceil((time.Duration(3*electionTicks/2) * tick).Seconds()))
 }
@@ -91,13 +88,11 @@ type Lessor struct {
 	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
 	paused bool
 	leases map[int64]*lease
-	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary (the
-	// core group's leader).
+	// queues holds the scheduled expiries and checkpoints. They are empty unless this member is the primary.
 	queues [numQueues]queue
 	// revoking counts the leases that Expired has returned and that are not revoked yet.
 	revoking int
-	// waiting holds, by lease ID, the channels on which Renew calls block. A channel is closed when the lease's
-	// revocation or checkpoint completes.
+	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
 	// armed is the time at which the timer in [Lessor.Wait] fires, as an offset from Lessor.base.
 	armed time.Duration
@@ -109,14 +104,14 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due[byExpiry] is when the lease expires, and due[byCheckpoint] is when its next checkpoint is due. Each is the
-	// sort key of one priority queue. The expiry time stays valid while the lease is not queued.
+	// due holds the times of the lease's expiry and next checkpoint. The expiry stays valid while the lease is not
+	// queued.
 	due [numQueues]time.Duration
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
-	// revoking is set once [Lessor.Expired] has returned the lease as due for revocation.
-	// Invariant: if revoking is set, this member is the primary and the lease is not in the byCheckpoint queue.
+	// revoking is set once [Lessor.Expired] has returned the lease.
+	// Invariant: if it is set, this member is the primary and the lease is not in the byCheckpoint queue.
 	revoking bool
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.
@@ -126,8 +121,7 @@ type lease struct {
 	unsettled bool
 }
 
-// effectiveTTL returns the seconds that the lease has left when a new primary takes over (see [Lessor.Promote]). This
-// is the time left at the last checkpoint, or the full TTL if there is no checkpoint.
+// effectiveTTL returns the seconds that the lease has left when a new primary takes over.
 func (l *lease) effectiveTTL() int64 {
 	if l.remaining > 0 {
 		return l.remaining
@@ -201,10 +195,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the lease's checkpoint.
-//
-// The lease's current expiry time does not change. A checkpoint takes effect only when [Lessor.Promote] or
-// [Lessor.Pause] restarts the countdown.
+// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the checkpoint. The lease's expiry does
+// not change until its countdown is restarted.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -214,13 +206,10 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary, on which leases expire. It restarts the countdown of every lease:
-//   - The countdown starts from the time left at the last checkpoint, or from the full TTL if there is no checkpoint.
-//   - The given extension is added.
-//   - Some leases get more time, so that at most MaxExpiriesPerSecond expire in one second.
+// Promote makes this member the primary, on which leases expire. It restarts each countdown from the last checkpoint or
+// the full TTL, plus extension. Some leases get more time, to respect MaxExpiriesPerSecond.
 //
-// REQUIRES: all entries of earlier leaders are applied. Otherwise an earlier leader's revocation could be applied after
-// Promote.
+// REQUIRES: all entries of earlier leaders are applied, since they may revoke leases.
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -231,9 +220,8 @@ func (le *Lessor) Promote(extension time.Duration) {
 	le.restartLocked(extension)
 }
 
-// Pause suspends the expiry of all leases (on=true), or resumes it (on=false). Any member may call Pause. When expiry
-// resumes, the primary (the core group's leader) restarts the countdowns, as [Lessor.Promote] does. A lease that
-// [Lessor.Expired] has already returned stays expired.
+// Pause suspends or resumes the expiry of all leases. Any member may call it. When expiry resumes, the primary restarts
+// the countdowns as [Lessor.Promote] does, but expired leases stay expired.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -246,10 +234,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 	}
 }
 
-// restartLocked restarts the countdown of every lease that is not being revoked, and plans the checkpoints anew.
-//
-// A revocation or checkpoint that this member has proposed may still commit. So restartLocked keeps the flags that make
-// renewals wait for the outcome.
+// restartLocked restarts the countdown of every lease that is not being revoked, and plans the checkpoints anew. It
+// keeps the leases' flags, because a revocation or checkpoint in flight may still commit.
 func (le *Lessor) restartLocked(extension time.Duration) {
 	now := le.now()
 	all := make([]entry, 0, len(le.leases))
@@ -318,8 +304,7 @@ func (le *Lessor) TTL(id int64) (ttl int64, ok bool) {
 	return 0, false
 }
 
-// TimeToLive returns a lease's granted TTL and its remaining time in whole seconds. The remaining time is 0 if the
-// lease has expired and its revocation is not applied yet.
+// TimeToLive returns a lease's granted TTL and its remaining time in whole seconds. An expired lease has 0 left.
 func (le *Lessor) TimeToLive(id int64) (granted, remaining int64, err error) {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -344,8 +329,7 @@ func (le *Lessor) Len() int {
 	return len(le.leases)
 }
 
-// Leases returns the IDs of all leases. On the primary (the core group's leader) they are sorted by expiry, as in etcd.
-// On other members they are sorted by ID.
+// Leases returns the IDs of all leases. The primary sorts them by expiry, as in etcd. Other members sort them by ID.
 func (le *Lessor) Leases() []int64 {
 	le.mu.RLock()
 	all := le.entriesLocked(func(l *lease) time.Duration { return l.due[byExpiry] })
@@ -399,8 +383,7 @@ func (le *Lessor) stopLocked() {
 	le.wakeAllRenewalsLocked()
 }
 
-// dropLocked removes l from the expiry and checkpoint queues, clears l.revoking, and wakes the renewals that wait for
-// l. It leaves l in le.leases.
+// dropLocked removes l from the queues and wakes its renewals. It leaves l in le.leases.
 func (le *Lessor) dropLocked(l *lease) {
 	for q := range le.queues {
 		le.queues[q].remove(l)
@@ -418,8 +401,7 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 	le.kickLocked()
 }
 
-// waitingLocked returns a channel on which Renew waits while a revocation or checkpoint of the lease is in flight.
-// Either could undo the renewal. The channel is closed when Renew should try again.
+// waitingLocked returns a channel that is closed when a renewal of the lease should try again.
 func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {

@@ -8,17 +8,14 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. The caller must do two things before it acknowledges
-// the renewal:
+// Renew gives a lease its full TTL again, and returns that TTL. Before it acknowledges the renewal, the caller must
+// make sure that a new primary will honor it:
 //
-//  1. If reset is true, clear the lease's stored remaining time, by applying a checkpoint of 0. Otherwise the next
-//     primary would use that time instead of the full TTL.
-//  2. Confirm that this member still leads the core group. Otherwise a new primary's countdown may have begun before
-//     the renewal. The checkpoint of step 1 is such a confirmation. So is a round of heartbeats that begins after Renew
-//     returns.
+//   - If reset is true, it must apply a checkpoint of 0, to clear the stored remaining time.
+//   - Otherwise it must confirm that this member still leads core, with heartbeats sent after Renew returns.
 //
-// An overdue lease can be renewed until [Lessor.Expired] returns it. After that, Renew waits for the revocation, and
-// returns ErrNotFound. If this member is demoted first, the lease may survive, so Renew returns ErrNotPrimary.
+// An overdue lease can be renewed until [Lessor.Expired] returns it. After that, Renew waits for the revocation and
+// returns ErrNotFound, or ErrNotPrimary if this member is demoted first.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -49,8 +46,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// A renewal must clear the lease's stored remaining time. A checkpoint in flight could write the old time back
-		// afterwards, so wait for that checkpoint.
+		// Wait for the checkpoint in flight, or it could write the old remaining time back after the renewal.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -60,8 +56,7 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
 }
 
-// Wait blocks until a lease has expired or a lease checkpoint is due, and then returns nil. It returns an error when
-// the context ends. It is meant for one caller, the expiry loop:
+// Wait blocks until a lease has expired, a checkpoint is due, or ctx ends. It is meant for one caller, the expiry loop:
 //
 //	for le.Wait(ctx) == nil {
 //		for _, id := range le.Expired(limit) {
@@ -71,8 +66,6 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 //			// Propose them in one entry; then CheckpointDone(due, err).
 //		}
 //	}
-//
-// Nothing expires or becomes due while this member is not the primary (the core group's leader).
 func (le *Lessor) Wait(ctx context.Context) error {
 	for {
 		le.mu.Lock()
@@ -89,8 +82,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	}
 }
 
-// sleep waits for the duration d. It returns early if ctx is done, or if new work is scheduled for an earlier
-// time.
+// sleep waits until d has passed, ctx is done, or earlier work is scheduled.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	timer := le.clock.NewTimer(d)
 	defer timer.Stop()
@@ -126,8 +118,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// RevokeFailed records that the revocation of an expired lease has failed, or that its outcome is unknown. The lease
-// stays expired, and Expired returns it again after RetryInterval.
+// RevokeFailed records that the revocation of an expired lease may have failed. Expired returns the lease again after
+// RetryInterval.
 func (le *Lessor) RevokeFailed(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -159,8 +151,7 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		case left <= 0:
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// A checkpoint serves to lower the TTL that a new leader would give the lease. Here that TTL does not
-			// exceed the time left until expiry, for example just after a renewal. So postpone the checkpoint.
+			// Postpone the checkpoint: it would not lower the TTL that a new primary gives the lease.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true
@@ -170,8 +161,8 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 	return due
 }
 
-// CheckpointDone records the outcome of a batch of lease checkpoints from DueCheckpoints. A nil err means that this
-// member has applied the batch. Otherwise the batch's leases become due for a checkpoint again after RetryInterval.
+// CheckpointDone records the outcome of a batch from DueCheckpoints. A nil err means that this member has applied the
+// batch. Otherwise the checkpoints are due again after RetryInterval.
 func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

@@ -2,8 +2,7 @@ package lease
 
 import "time"
 
-// The primary keeps two priority queues of leases: one ordered by expiry time, and one by the time of the next
-// checkpoint. These constants select a queue, and index the arrays that have one element for each queue.
+// The primary's two priority queues of leases.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint

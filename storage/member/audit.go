@@ -50,9 +50,9 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	return log, err
 }
 
-// RemoveAuditLog deletes the audit log that an earlier run of the member has left. Events expire only while the
-// log is open, so a log that is no longer used would otherwise stay on disk forever. It also deletes the audit log
-// inside a damaged history that was moved aside.
+// RemoveAuditLog deletes any audit log left by an earlier run. Its events would otherwise stay forever, because they
+// expire only while the log is open.
+//
 // REQUIRES: OpenAuditLog has not been called.
 func (m *Member) RemoveAuditLog() error {
 	damaged := m.cfg.FS.PathJoin(m.backend.dir.HistoryDir()+history.DamagedSuffix, auditName)

@@ -15,9 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// backend holds the member's data: the data directory, the raft logs, the state database and the replicas. It also
-// holds the [revline.Line], which tracks the revisions of all groups. Open sets the fields, and they do not change
-// afterwards.
+// backend holds the member's data. Its fields do not change after Open.
 type backend struct {
 	*env
 
@@ -47,15 +45,13 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards tracks the followers that are catching up from a snapshot. The leader retains the log entries that
-	// they will need after the snapshot.
+	// laggards tracks the followers that are catching up from a snapshot, so that the leader retains their entries.
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
 	// completed is the ID of the last multi-group change that this group had applied when its current epoch began.
-	// checkNotHalfRestored uses it to detect that the group is ahead of core.
 	completed atomic.Uint64
 }
 
@@ -108,8 +104,7 @@ func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
 	return ids, rows, nil
 }
 
-// flushState makes the state durable, so that the next start has little to replay. If the member fails meanwhile,
-// flushState stops waiting and returns the error with which the member failed.
+// flushState makes the state durable, so that the next start has little to replay. It gives up if the member fails.
 func (be *backend) flushState() error {
 	switch err := be.err(); {
 	case errors.Is(err, ErrRemoved):
@@ -140,8 +135,7 @@ func (be *backend) stores() []*mvcc.Store {
 
 // maxCompacted returns the revision below which versions may be missing on this member.
 func (be *backend) maxCompacted() int64 {
-	// The key space can have a higher compacted revision than its stores, because it starts to refuse reads of old
-	// versions before a raft snapshot is installed.
+	// The key space is ahead of its stores while a raft snapshot is being installed.
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())

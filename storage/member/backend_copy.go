@@ -10,26 +10,23 @@ import (
 )
 
 const (
-	// copyCacheBytes is the size of the block cache for a copy of the state. A scan reads each block once, so a
-	// small cache is enough.
+	// copyCacheBytes sizes the block cache for a copy of the state. It is small, because a scan reads each block once.
 	copyCacheBytes = 4 << 20
-	// withCopy does not copy a state that is smaller than 1/smallShare of the block cache. Copying such a small state
-	// would take longer than scanning it.
+	// A state smaller than 1/smallShare of the block cache is faster to scan than to copy.
 	smallShare = 16
 )
 
-// withCopy calls fn with a read-only copy of the state, so that a full scan does not evict hot blocks from the
-// block cache. The copy has everything that was applied before the call. If the state is small or cannot be
-// copied, fn gets the live state instead.
-// REQUIRES: the caller has called env.hold.
+// withCopy calls fn with a read-only copy of the current state, so that a full scan does not evict hot blocks from the
+// cache. If the state is small or cannot be copied, fn gets the live state.
+//
+// REQUIRES: the caller has called [env.hold].
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {
 		return fn(be.state)
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// Do not give up the scan. Copying can fail on a full disk, and an operator needs the scan most when the disk
-		// is full.
+		// Scan anyway. Copying can fail on a full disk, when an operator needs the scan most.
 		be.cfg.Logger.Warn("cannot copy the database for a scan; scanning the live database instead", "error", err)
 		defer be.cache.LimitGrowth()()
 		return fn(be.state)

@@ -35,8 +35,7 @@ type backups struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// open is the number of checkpoints that have not been closed yet.
 	open int
-	// sums caches the checksums of files by name. While the database is open its files never change, and no
-	// name is used twice.
+	// sums caches checksums by file name. Pebble does not reuse a name while the database is open.
 	sums map[string][sha256.Size]byte
 }
 
@@ -60,8 +59,7 @@ type Checkpoint struct {
 	Unconfirmed bool
 	// Compacted is the compacted revision.
 	Compacted int64
-	// Mark identifies the backup's revision. It is used later to check that a cluster has the same sequence of
-	// revisions as the backup.
+	// Mark identifies the backup's revision (see [Member.CheckMark]).
 	Mark backup.Mark
 	// Time is a moment at which Revision was the newest revision.
 	Time time.Time
@@ -70,7 +68,7 @@ type Checkpoint struct {
 }
 
 // Checkpoint flushes the state and hard-links its sstables, for a backup. If this member can reach a quorum, the
-// checkpoint includes every write acknowledged before the call. Otherwise the latest writes may be missing.
+// checkpoint includes every write acknowledged before the call.
 func (m *Member) Checkpoint(ctx context.Context) (*Checkpoint, error) {
 	return m.backups.checkpoint(ctx)
 }
@@ -97,8 +95,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
-		// Choose a revision that all groups have applied. The groups are not paused, because that would delay writes.
-		// So the checkpoint's files may also contain later changes, which a restore drops (mvcc.Adopt).
+		// Writes are not paused, so the files may also contain changes after this revision. A restore drops them.
 		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -115,26 +112,21 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision only now that the checkpoint exists. An earlier value could miss a compaction,
-		// and the backup would claim versions that it lacks.
+		// Read the compacted revision after linking the files, or the backup could claim versions that it lacks.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
 			return c, c.list()
 		}
-		// Discard the checkpoint and try again. Either c.Revision has been compacted, or the checkpoint may hold an
-		// unfinished bulk delete, which older releases restore incorrectly.
+		// Try again: c.Revision has been compacted, or the checkpoint may hold an unfinished bulk delete.
 		if err := c.remove(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// maxBulkTries limits the attempts to get a checkpoint in which every bulk delete has finished writing its tombstones.
-// After that many attempts, the backup accepts an unfinished bulk delete.
-//
-// The retries help only older releases. After a restore by such a release, an unfinished bulk delete also deletes keys
-// that are written later. This release removes the bulk delete during the restore ([mvcc.Adopt]).
+// maxBulkTries limits the attempts to get a checkpoint without an unfinished bulk delete. The retries help only older
+// releases: if one of them restores such a checkpoint, the bulk delete also removes keys that are written later.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.
@@ -226,8 +218,7 @@ func (c *Checkpoint) Sum(ctx context.Context, f CheckpointFile) (sum [sha256.Siz
 		return sum, read, fmt.Errorf("member: file %s in the backup checkpoint has %d bytes, expected %d", f.Name, read, f.Size)
 	}
 	sum = [sha256.Size]byte(hash.Sum(nil))
-	// Cache only the checksums of Pebble's table and blob files, which are immutable. Any other file may have
-	// different content in each checkpoint, under the same name.
+	// Only table and blob files are immutable. Other files may differ between checkpoints.
 	if strings.HasSuffix(f.Name, ".sst") || strings.HasSuffix(f.Name, ".blob") {
 		s.mu.Lock()
 		defer s.mu.Unlock()

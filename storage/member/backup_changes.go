@@ -16,9 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup's last revision (its [backup.Mark]) does not match this cluster's revisions. For
-// example, the cluster may have been restored since the backup. ErrDiverged is also returned if that revision is too
-// old to be compared.
+// ErrDiverged means that a [backup.Mark] does not match this cluster's revisions, for example after a restore, or is
+// too old to be compared.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -27,33 +26,22 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds two values: the newest timestamped revision up to the Mark's revision, and that timestamp in Unix
-	// milliseconds.
-	//
-	// Two clusters that were restored from one backup use the same revision numbers, but at different times. The same
-	// is true of one cluster before and after a rollback. The timestamp tells such revisions apart, even after a
-	// compaction.
+	// Moment holds the newest timestamped revision up to the Mark, and its time in Unix milliseconds. A restore or
+	// rollback reuses revision numbers, and the time tells them apart even after a compaction.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
 	// --force-new-cluster.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases is the position in the [leaseJournal] at which the next change set continues. Unlike the other fields, it
-	// does not identify the cluster, so checkMark ignores it.
+	// Leases is the position in the [leaseJournal] at which the next change set continues. checkMark ignores it.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the [backup.Mark] that identifies rev in this cluster's sequence of revisions. If rev is compacted, it
-// returns mvcc.ErrCompacted and a Mark without a checksum.
+// mark returns the [backup.Mark] of rev. If rev is compacted, it returns mvcc.ErrCompacted and a Mark without a
+// checksum.
 //
-// The Mark also stores journalPos, a position in the [leaseJournal]. The next change set lists only the lease changes
-// after that position.
+// REQUIRES: journalPos was read before rev was chosen, or the next change set could miss lease changes.
 //
-// REQUIRES: the caller got journalPos before it chose rev. Otherwise the next change set could miss lease changes made
-// after rev.
-//
-// REQUIRES: all groups have applied their changes up to rev.
-//
-// REQUIRES: the caller keeps the databases open with [env.hold].
+// REQUIRES: rev is closed, and the caller has called [env.hold].
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -91,8 +79,7 @@ func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) 
 	return mark, err
 }
 
-// checkMark checks that this cluster created the revision that the given [backup.Mark] identifies. That revision must
-// not exceed currentRev. If the check fails, checkMark returns ErrDiverged.
+// checkMark returns ErrDiverged unless the mark identifies one of this cluster's revisions up to currentRev.
 func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev int64) error {
 	if theirs.Revision > currentRev || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
@@ -110,16 +97,15 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
-	// --force-new-cluster removes all other voters, and may lose changes that the backup already has. If more than half
-	// of the Mark's voters have been removed, assume that this flag was used.
+	// If most of the Mark's voters have been removed, assume that --force-new-cluster was used. It may have lost
+	// changes that the backup has.
 	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}
 	return nil
 }
 
-// openDelta opens a view of the changes in the revisions [from, to]. It also returns the revision of the last
-// compaction. The view may lack versions from before that compaction.
+// openDelta opens a view of the changes in the revisions [from, to]. The view may lack versions below compacted.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {
@@ -132,8 +118,7 @@ func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta
 	return d, bk.backend.maxCompacted(), nil
 }
 
-// CheckMark checks that this cluster created the revision that a [backup.Mark] identifies. Otherwise it returns
-// ErrDiverged, as can happen after the cluster is restored from a backup.
+// CheckMark returns ErrDiverged unless mark identifies one of this cluster's revisions.
 func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	head, err := m.ReadIndex(ctx)
 	if err != nil {
@@ -142,14 +127,11 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes the changes since the given [backup.Mark] to out. They include every write acknowledged before
-// the call.
+// WriteChanges writes the changes since the given mark to out, including every write acknowledged before the call. If
+// it returns ErrDiverged or mvcc.ErrCompacted, it has written nothing.
 //
-// It returns ErrDiverged if the Mark does not match this cluster's revisions, and mvcc.ErrCompacted if some of the
-// changes have been compacted. In both cases it has written nothing.
-//
-// With allowGap, a compaction is no error. WriteChanges then writes the versions that have survived the compaction, and
-// sets [backup.ChangesHead.Gap].
+// With allowGap, a compaction is no error: WriteChanges writes the surviving versions and sets
+// [backup.ChangesHead.Gap].
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -201,8 +183,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// Leases have no revisions, so this change set may include lease changes that are newer than head.To. The next set
-	// repeats them. That is harmless, because applying a lease change is idempotent.
+	// Leases have no revisions, so some lease changes may be newer than head.To. The next set harmlessly repeats them.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err
@@ -235,8 +216,8 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases and the cluster data, such as users, that go into a change set. It sets head.AllLeases
-// if the result lists all leases, rather than only the changed ones.
+// backupState returns the leases and records for a change set. It sets head.AllLeases if it lists all leases, not only
+// the changed ones.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

@@ -12,13 +12,12 @@ import (
 // maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// leaseJournal keeps recent lease grants, checkpoints and revocations in memory, for backups. Leases have no revisions,
-// so without the journal every backup of recent changes would have to list all leases. Recording starts with the first
-// call to [leaseJournal.cursor].
+// leaseJournal keeps recent lease changes in memory. Leases have no revisions, so every change set would otherwise have
+// to list all leases.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// id identifies the journal. It is random, so a journal never accepts a [leaseCursor] from another journal. It is
-	// "" until the first call to [leaseJournal.cursor].
+	// id is random, so that cursors of other journals are rejected. It is "" until the first call to cursor starts the
+	// recording.
 	id string
 	// first is the position of changes[0] in the journal: the number of older changes that have been dropped.
 	first   int
@@ -74,7 +73,7 @@ func (j *leaseJournal) since(c leaseCursor) (changes []mvcc.Lease, ok bool) {
 	return slices.Clone(j.changes[c.Position-j.first:]), true
 }
 
-// journalChange records a lease change in the [leaseJournal], from which backups read recent lease changes.
+// journalChange records a lease change in the [leaseJournal].
 //
 // REQUIRES: the Lessor has already applied the change.
 func (l *leases) journalChange(c mvcc.LeaseChange) {
@@ -93,8 +92,7 @@ func (l *leases) grantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
-// changedSince returns the changes to leases after cursor c. If the journal has already dropped some of those changes,
-// changedSince returns every lease instead, and sets isFullList.
+// changedSince returns the lease changes after c, or all leases if the journal lacks some of those changes.
 func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, isFullList bool, err error) {
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil

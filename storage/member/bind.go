@@ -31,8 +31,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 				"remedy", "to apply the flag, stop this member and delete its data directory; "+
 					"do so only if the member has never served clients")
 		}
-		// As in etcd, later starts ignore the bootstrap flags. Only the routes (the mapping of keys to groups) must
-		// match the data directory.
+		// As in etcd, later starts ignore the bootstrap flags. Only the routes must match.
 		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
 		if err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
@@ -80,17 +79,12 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a member, at its first start, looks for an existing cluster.
-//
-// The timeout is short, as in etcd, because the members of a new cluster often wait until it expires. Peers that are
-// still starting accept connections, but cannot answer yet.
+// checkNewTimeout is how long a new member looks for an existing cluster. It is short, as in etcd, because peers that
+// are still starting accept connections but do not answer.
 const checkNewTimeout = time.Second
 
-// checkNew asks the other initial members whether the cluster already runs. It is called when an initial member first
-// starts.
-//
-// It fails if the running cluster maps resources to raft groups differently, or if this member has already served in
-// that cluster. It also fails if this member should join that cluster instead (see checkNotMeantToJoin).
+// checkNew asks the other initial members whether the cluster already runs. It fails if that cluster has different
+// routes, if this member has already served in it, or if this member should join it instead.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -105,15 +99,13 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {
-			// The member has served before, but its data directory is empty. So it has lost its votes and the writes
-			// that it acknowledged.
+			// The member has served before, so it has lost its data.
 			return errBootstrapped(m)
 		}
 	}
 	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
-		// The peer that answered is not in the cluster that our flags describe. Perhaps the operator meant us to join
-		// the peer's cluster, and forgot --initial-cluster-state=existing.
+		// The peer is in another cluster. Perhaps the operator forgot --initial-cluster-state=existing.
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {
 			return err
 		}
@@ -131,8 +123,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// Our peer URL belongs to a member that has already served clients. A newly added member would not have
-			// served yet, so we are not meant to join. Assume that a new cluster is replacing the running one.
+			// A member with our peer URL has already served, so we were not just added. Assume that a new cluster is
+			// replacing the running one.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -144,9 +136,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// The running cluster lacks both this member and another member of --initial-cluster. So we may really be
-		// forming a new cluster, and the peer that reported the running cluster may be misconfigured. That peer must
-		// not keep us from starting.
+		// Another initial member is not in the running cluster either, so ours may really be new. One misconfigured
+		// peer must not keep us from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
@@ -163,7 +154,8 @@ func sameRoutes(cfg Config, answer joinResponse) error {
 	return nil
 }
 
-// hasServed reports whether a member has ever served clients, which means that it once held data.
+// hasServed reports whether a member has ever served clients, and so once held data. A member publishes its client URLs
+// before it serves.
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {

@@ -25,8 +25,7 @@ const (
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
 	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + storeSize()/cachedShare }
 	cache.Fit(0, least())
-	// Use the real clock, because cache misses cost real time. Also, an extra timer on the member's clock would disturb
-	// the tests that count its timers.
+	// Use the real clock: cache misses cost real time, and tests count the timers of the member's clock.
 	c := clock.Real{}
 	ticker := c.NewTicker(fitInterval)
 	defer ticker.Stop()

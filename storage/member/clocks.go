@@ -10,12 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. An auth token expires by the clock of the member that issued
-// it, so checking a token needs that member's time. Members exchange their times when they connect, and then
-// periodically.
-//
-// A member reads its wall clock once at startup, and from then on adds the elapsed monotonic time. So the offsets stay
-// valid if a wall clock is adjusted.
+// clocks tracks the offsets of the other members' clocks, because an auth token expires by its issuer's clock. Members
+// count monotonic time from startup, so the offsets stay valid if a wall clock is adjusted.
 type clocks struct {
 	*env
 	network *network
@@ -25,8 +21,8 @@ type clocks struct {
 	ahead map[uint64]time.Duration
 }
 
-// TimeOf returns the current time on the given member, which may be m itself. It returns false if m has not been
-// connected to that member since m started.
+// TimeOf returns the current time on the given member. It returns false for a peer that m has not yet been connected
+// to.
 func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
 
 func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
@@ -62,8 +58,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
 	var unknown *peer.RemoteError
 	if errors.As(err, &unknown) {
-		// The other member runs Pebbledash's first release, which does not implement the peer RPC methodTime. That
-		// release uses the wall clock. Assume that the two members' clocks agree, and return an offset of zero.
+		// Pebbledash's first release lacks methodTime. Assume that the clocks agree.
 		return 0, nil
 	}
 	if err != nil {
