@@ -53,8 +53,7 @@ type Config struct {
 	SegmentBytes int64
 	// ReadOnly opens the files only for reading.
 	ReadOnly bool
-	// Fatal is called when a write or sync fails. It must not block. After Fatal returns, the goroutine that called
-	// Write exits. Fatal is required unless ReadOnly is set.
+	// Fatal is called when a write or sync fails. It must not block. It is required unless ReadOnly is set.
 	Fatal func(error)
 }
 
@@ -74,10 +73,9 @@ type Files struct {
 	// places holds the file position of each raft entry in the record that is being written. The slice is reused.
 	places []place
 
-	// mu guards the fields below. Changing them requires both writeMu and mu, so either lock suffices for reading.
+	// mu guards the fields below. Writers also hold writeMu, so either lock suffices for reading.
 	//
-	// Do not take another lock or access a file while holding mu. Raft's heartbeat goroutine needs mu, and must keep
-	// running even if the disk hangs.
+	// Do not take another lock or access a file under mu: raft's heartbeats must go on even if the disk hangs.
 	mu sync.Mutex
 	// segments holds the log files, sorted by number, the newest last.
 	segments []*segment
@@ -93,9 +91,8 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry of the log, in index order. Once the log is loaded, the segment numbers
-	// never decrease along the slice. Loading learns the log's length first, and uses segment number 0 as a placeholder
-	// until it reads the entry.
+	// entries holds the location of each entry, in index order. The segment numbers never decrease, except during
+	// loading, when 0 marks an entry that has not been read yet.
 	entries []place
 }
 
@@ -139,8 +136,7 @@ func (l *groupLog) markWritten() {
 	}
 }
 
-// put adds an entry, and drops any old entries at or after its index. It returns an error if the entry would leave a
-// gap.
+// put adds an entry, and drops any old entries at or after its index.
 func (l *groupLog) put(index uint64, p place) error {
 	if index <= l.Begins.Index || index > l.last()+1 {
 		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Begins.Index+1, l.last())
@@ -229,8 +225,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// PinnedBytes returns how many bytes cannot be freed while the entry at index is needed. That is the total size of
-// the entry's log file and all later ones. The newest file does not count, because it is never freed.
+// PinnedBytes returns the size of the log files that the entry at index keeps from being freed. The newest file does
+// not count.
 func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -282,8 +278,8 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// pin locates an entry, and protects its log file from reuse and removal until unpin is called. The caller can then
-// read without a lock, so writers never wait for readers.
+// pin locates an entry, and protects its file from reuse and removal until unpin. The caller can then read without a
+// lock.
 func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -75,9 +75,8 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// The last record and the file's directory entry might not be durable yet. Write the record again, and then sync. A
-	// sync alone is not enough: if an earlier sync failed, the kernel considers the record's pages clean, and does not
-	// write them again.
+	// Make the last record durable by writing it again. A sync alone is not enough: after a failed sync, the kernel
+	// considers the pages clean.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]
@@ -93,8 +92,7 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// The first record of each file names the oldest file that was still needed when the record was written. Use the
-	// newest file's record. A crash may have torn that record, so fall back to earlier files.
+	// Each file's first record names the oldest file needed. Use the newest such record that is intact.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -107,9 +105,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the file with the number that s has recorded, but stop at a gap in the file numbers. More
-			// files may have become obsolete since s was created. Files are removed oldest first, so the files before a
-			// gap are leftovers of a removal that a crash interrupted or undid.
+			// Stop at a gap in the file numbers. Files are removed oldest first, so those before a gap are leftovers
+			// from a crash.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--
@@ -145,8 +142,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
-		// Each file begins with one itemState for each group. In the first replayed file, the item initializes the
-		// group's log. In a later file, the item must match the entries replayed so far.
+		// In the first replayed file, the item initializes the log. In a later file, it must match the log so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {

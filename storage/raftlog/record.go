@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A record in a log file is a sequence of items. These constants are the kinds of items. See doc.go for the format.
+// These are the kinds of items in a record. See doc.go for the format.
 const (
 	itemFrom      = 'f'
 	itemState     = 's'
@@ -27,8 +27,7 @@ const (
 	idBytes = 8
 	// entryBytes is the encoded length of an itemEntry, not counting the entry's data.
 	entryBytes = 3 + 8 + 8 + 1 + 4 + 4
-	// bufferBytes is the approximate size of the write buffer. Data of bufferBytes or more is written directly,
-	// without being copied into the buffer.
+	// bufferBytes is the approximate size of the write buffer. Larger data bypasses it.
 	bufferBytes = 64 << 10
 )
 
@@ -120,7 +119,7 @@ func (w *recordWriter) end() error {
 	return w.err
 }
 
-// item is one decoded part of a log file's record. For example, an item can be a raft entry or a truncation.
+// item is one decoded part of a record, such as a raft entry or a truncation.
 type item struct {
 	kind     byte
 	group    mvcc.GroupID
@@ -283,8 +282,7 @@ func (r *recordReader) bytes(n int) ([]byte, error) {
 	return b, nil
 }
 
-// decodeEntry decodes a raft entry from row, the bytes of an item of type itemEntry. It returns false if the bytes are
-// damaged, or if the entry does not have the given group and index.
+// decodeEntry decodes an itemEntry. It returns false if row is damaged, or has the wrong group or index.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
 	data := row[entryBytes:]
 	be := binary.BigEndian

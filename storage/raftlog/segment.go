@@ -13,17 +13,14 @@ import (
 )
 
 const (
-	// minCopyAge keeps an idle group from pinning old segments, which all groups share. If a group's first entry is at
-	// least this many segments behind a new segment, the group's entries are copied to the new segment, provided that
-	// they fit (see maxCopyFraction).
+	// minCopyAge is the age, in segments, at which a group's entries are copied forward (see entriesToCopy).
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is how much space is preallocated with zeros at a time. The many records that then overwrite the zeros
-	// do not grow the file, which halves the time of their syncs.
+	// fillBytes is how much space [Files.fill] preallocates at a time.
 	fillBytes = 1 << 20
 	// diskWriteCategory labels the writes to the raft log's files in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -60,8 +57,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record of about the given size, in a new segment if needed. In the first record of a segment, it
-// writes the state of every log. In any other record, it writes the truncations that are not on disk yet.
+// beginRecord begins a record of about the given size, in a new segment if needed. It also writes any deferred
+// truncations.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -86,8 +83,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	return s, nil
 }
 
-// writeStates writes the number of the oldest segment that is still needed. For each group, it then writes the bounds
-// of the raft log and the HardState.
+// writeStates writes the items that begin a segment: the oldest needed segment, and the state of each log.
 func (f *Files) writeStates() {
 	f.mu.Lock()
 	from := f.segments[f.countObsolete()].number
@@ -102,17 +98,16 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the segment's file with zeros if the next record, of the given size, would grow the file. One fill makes
-// room for many records. Syncing these records is then faster, because the file's size does not change.
+// fill extends the file with zeros if a record of the given size would grow it. Syncs take half as long when the file's
+// size does not change.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	// For a long record, filling the segment with zeros would cost more time than the faster syncs save.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write the zeros one page at a time. If they were written all at once, the kernel would cache them as one large
-	// folio. Each small record would later dirty the whole folio, and syncing the record would write far more data than
-	// needed.
+	// Write one page at a time. The kernel would cache a single write as one large folio, and write all of it back for
+	// each small record.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -158,8 +153,7 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries to copy to the new segment, so that an idle group does not keep old segments from
-// being reused. A group's whole log is copied if it begins in an old segment (minCopyAge) and fits (maxCopyFraction).
+// entriesToCopy returns the old, short logs to copy to the new segment, so that idle groups do not pin old segments.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {
@@ -205,8 +199,8 @@ func (f *Files) countObsolete() int {
 	return 0
 }
 
-// takeObsolete pops the oldest segment from f.segments if more than maxSpares segments are obsolete. Otherwise it
-// returns nil. The caller must reuse or remove the file.
+// takeObsolete pops the oldest segment if more than maxSpares are obsolete, or returns nil. The caller must reuse or
+// remove the file.
 func (f *Files) takeObsolete(maxSpares int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -12,15 +12,13 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives the next events in revision order, possibly none. The sink is then up to date as of closedRev
-	// (see [Line.Closed]). A revision is never split between calls.
+	// Publish receives the next events up to closedRev, in revision order. There may be none. A revision is never split
+	// between calls.
 	Publish(events []*mvccpb.Event, closedRev int64)
-	// PublishBulk is like Publish, for one revision that deletes many keys at once. The deleted keys are described by
-	// the spans argument. The events argument holds only the revision's other changes. The delete events can be read
-	// from the groups' stores.
+	// PublishBulk is like Publish, for one revision with bulk deletes in spans. events holds only the other changes;
+	// the delete events must be read from the stores.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored tells the sink to skip ahead: all groups have applied every change up to the given revision. The sink
-	// does not receive the events of the skipped revisions.
+	// Restored tells the sink to skip to the given closed revision, without receiving the events up to it.
 	Restored(revision int64)
 }
 
@@ -30,22 +28,16 @@ type Config struct {
 	Groups []mvcc.GroupID
 	// Applied holds the position up to which each group has applied its log, in the order of Groups.
 	Applied []mvcc.Applied
-	// Closed is the initial value of [Line.Closed], read from disk. This member has applied every change up to that
-	// revision, in all groups.
+	// Closed is the initial closed revision, read from disk.
 	Closed int64
 	// Sink receives the merged events of all groups. It may be nil.
 	Sink Sink
-	// Advanced, if set, is called each time [Line.Closed] increases. It runs before the goroutines that wait for the
-	// newly closed revision are woken.
+	// Advanced, if set, is called each time [Line.Closed] increases, before any waiters are woken.
 	Advanced func()
-	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members. A Promise names the
-	// log indexes at which a revision is closed.
+	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members.
 	Tell func()
-	// MaxHeldBytes limits the total size of the events that wait for a slower group before they can be published. The
-	// default is 64 MiB. The revision with the most bytes does not count, so that one huge write cannot exceed the
-	// limit.
-	//
-	// Above the limit, the Line drops the waiting events. It later tells the sink to skip them (Sink.Restored).
+	// MaxHeldBytes limits the size of the events that wait for a slower group, not counting the revision with the most
+	// bytes. Above the limit they are dropped, and the sink must skip them. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -56,10 +48,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These revisions can be read without a lock:
-	//   - present is the current revision, the newest that clients may be told. Write it under mu.
-	//   - closed is the revision up to which all groups have applied every change. Write it under mu.
-	//   - published is how far Config.Sink has been updated. Write it under publishMu, or under mu if there is no sink.
+	// These revisions can be read without a lock. present and closed are written under mu. published is written under
+	// publishMu, or under mu if there is no sink.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -73,13 +63,10 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is 0 while this member is the sequencer. Afterwards it is the greatest applied revision from this
-	// member's last epoch or earlier, and can still rise when a write of that epoch is applied late. Later sequencers
-	// hand out only greater revisions.
+	// ownRevision is the greatest applied revision from this member's last epoch or earlier. It is 0 while this member
+	// is the sequencer.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported. This member can get such a report
-	// before it notices that it was replaced as the sequencer. The revision is kept here until this member's epoch ends
-	// (see [Line.ObserveRevision]).
+	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]).
 	seenRevision int64
 	// multiOutstanding holds the revisions of multi-group requests. A revision stays here until all groups have applied
 	// it.
@@ -90,22 +77,19 @@ type Line struct {
 	merge       merge
 	waiters     waiters
 
-	// publishMu serializes the calls of the sink. To keep the calls in order, lock publishMu before unlocking mu. No
-	// other lock is taken while publishMu is held.
+	// publishMu keeps the calls of the sink in order. Lock it before unlocking mu, and take no other lock under it.
 	publishMu sync.Mutex
 }
 
 // groupLine tracks one group's progress on this member.
 type groupLine struct {
 	id mvcc.GroupID
-	// These fields hold the group's last applied log index, revision and sequencer epoch. The epoch changes when the
-	// group applies a fence, the first log entry of a new sequencer.
+	// These are the group's last applied log index, revision and epoch.
 	index    uint64
 	revision int64
 	epoch    uint64
-	// outstanding holds the revisions that are handed out but not yet applied, in increasing order. It is not cleared
-	// when this member stops being the sequencer, because these revisions can still be applied. It is cleared by the
-	// next sequencer's fence, the log entry that starts a new epoch.
+	// outstanding holds the revisions in flight, in increasing order. They outlast this member's epoch, because they
+	// can still be applied until the next fence.
 	outstanding []int64
 }
 
@@ -180,8 +164,7 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// This member has applied everything from earlier epochs, so l.seenRevision comes from a newer sequencer.
-			// Do not begin the given epoch. Otherwise this member would close l.seenRevision without having applied it.
+			// l.seenRevision comes from a newer sequencer. Beginning now would close it before it is applied here.
 			return
 		}
 		ok = true
@@ -219,24 +202,22 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Make reads of the group wait for this revision, unless a newer sequencer has already taken over the group. In
-	// that case the request's change will never be applied, and its revision may be reused.
+	// Make reads wait for this revision, unless the group has a newer fence and so will never apply it.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
 	return l.lastRevision
 }
 
-// SetMultiGroupScope sets the groups whose reads must wait for unfinished multi-group requests. The new set takes
-// effect at once, also for multi-group requests that already have a revision. SettleMultiGroup ends the wait.
+// SetMultiGroupScope sets the groups whose reads must wait for outstanding multi-group requests, including those that
+// already have a revision.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision for a multi-group request. The revision is not closed until
-// SettleMultiGroup is called. Meanwhile, reads at that revision wait in the groups given to [Line.SetMultiGroupScope].
+// NextMultiGroup hands out the next revision for a multi-group request. It is not closed until SettleMultiGroup.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -245,11 +226,9 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.lastRevision
 }
 
-// NextMultiGroupAt reserves the given revision for a multi-group request, and moves the revision counter to it. The
-// revision is not closed until SettleMultiGroup is called.
+// NextMultiGroupAt is like NextMultiGroup, but moves the counter to the given revision.
 //
-// REQUIRES: every revision that was handed out to a group has been applied.
-// REQUIRES: the chosen revision is above all applied revisions.
+// REQUIRES: revision is above all applied revisions, and every revision handed out to a group has been applied.
 func (l *Line) NextMultiGroupAt(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -273,8 +252,7 @@ func (l *Line) SettleMultiGroup() {
 // Applied records that group g has applied a batch of log entries. Call it after the batch is readable and before its
 // requests are answered.
 //
-// REQUIRES: if the batch changes the epoch, its first entry is the fence, the log entry with which the new sequencer
-// takes over.
+// REQUIRES: if the batch changes the epoch, its first entry is the fence.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.groupIndex(g)
@@ -282,8 +260,7 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 	l.settleAndUnlock(at, out)
 }
 
-// Restored records that group g was restored from a snapshot. A snapshot carries no events, so the [Sink] does not
-// receive the changes that the group has skipped.
+// Restored records that group g was restored from a snapshot. The [Sink] does not receive the skipped events.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
 		l.appliedLocked(&l.groups[l.groupIndex(g)], applied)
@@ -295,13 +272,11 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: a newer sequencer has taken over this group. End this member's epoch before the closed revision is
-		// recomputed. Otherwise this member could close revisions that the newer sequencer still has in flight.
+		// NB: end the epoch now, or this member could close revisions that the newer sequencer has in flight.
 		l.endLocked()
 	}
 	if fenced {
-		// A new sequencer has taken over the group. The old epoch's remaining writes will never be applied, so stop
-		// waiting for their revisions. The new sequencer may reuse them.
+		// The old epoch's remaining writes will never be applied.
 		s.outstanding = s.outstanding[:0]
 		return
 	}
@@ -319,9 +294,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records a write that was applied only after this member stopped being the sequencer. The
-// client will still get the write's revision. So this member's current revision must be at least as high, or the client
-// could see a lower revision in its next response.
+// appliedAfterEpochLocked records a write that was applied after this member's epoch ended. The client still gets the
+// write's revision, so later responses must not report a lower one.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -334,11 +308,8 @@ func (l *Line) update(fn func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision ([Line.Closed]). It then releases mu, publishes events and wakes
-// waiters.
-//
-// If a group has just applied changes, pass the group's position in l.groups and the Outcome with these changes.
-// Otherwise pass an empty Outcome.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. outcome holds the
+// changes, if any, that l.groups[groupIndex] has just applied.
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
@@ -411,8 +382,7 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists, but this member's epoch has not ended yet. Keep the revision in l.seenRevision
-		// until the epoch ends. A sequencer treats its current revision as applied, so raising it now would close
+		// A newer sequencer exists. Wait for this member's epoch to end: raising the current revision now would close
 		// unapplied revisions.
 		return
 	}
@@ -425,9 +395,8 @@ func (l *Line) raisePresent(rev int64) {
 	}
 }
 
-// findClosedLocked computes the closed revision, up to which this member has applied every change. On the sequencer,
-// the result stays below every revision that is handed out but not yet applied. Other members do not know those
-// revisions, so they rely on the sequencer's promises (see [Promise]).
+// findClosedLocked computes the closed revision. Only the sequencer knows the revisions in flight, so other members
+// rely on its promises.
 func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.closedByPromisesLocked()

@@ -10,19 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// merge combines the applied events of all groups into one stream, in revision order. It holds an event back until its
-// revision is closed, which means that every group has applied all its changes up to that revision.
+// merge combines the events of all groups in revision order. It holds each event until its revision is closed.
 type merge struct {
 	queues []eventQueue
 	// queuedBytes is the size of all events in the queues.
 	queuedBytes int
-	// maxBytes limits the total size of the queued events. The revision with the most bytes does not count against the
-	// limit, so a revision of any size can be published.
+	// maxBytes is Config.MaxHeldBytes.
 	maxBytes int
 	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
 	last heldRevision
-	// largest estimates which queued revision has the most bytes of events. When that revision leaves the queues, the
-	// remaining revisions are not measured again, so largest.bytes can be too low.
+	// largest is the queued revision with the most bytes. It is not recomputed when that revision leaves, so it can be
+	// an underestimate.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
@@ -53,8 +51,7 @@ func (m *merge) init(groups, maxBytes int) {
 	m.maxBytes = maxBytes
 }
 
-// missed records that some events at or below revision are unavailable, and drops all queued events up to that
-// revision. It does nothing if revision <= closed, because those events are already published.
+// missed records that some events up to revision are unavailable, and drops the queued events up to there.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -68,11 +65,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake queues a group's newly applied events. It then removes all events up to the closed revision, and returns
-// them as updates for the [Sink], in order.
-//
-// dropped reports whether the remaining events exceeded the size limit and were discarded. A later update tells the
-// sink to skip them.
+// addAndTake queues a group's new events, and returns the updates up to the closed revision, in order. dropped reports
+// whether the remaining events were discarded for exceeding the limit.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -122,18 +116,16 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// resetLargestUpTo clears m.largest if its events have left the queues.
-//
-// REQUIRES: all events at or below removedRev have been removed from the queues.
+// resetLargestUpTo clears m.largest if it is at or below removedRev. Call it after removing the events up to there.
 func (m *merge) resetLargestUpTo(removedRev int64) {
 	if m.largest.revision <= removedRev {
 		m.largest = heldRevision{}
 	}
 }
 
-// enforceLimit drops all queued events if their size exceeds m.maxBytes, and reports whether it did.
+// enforceLimit drops all queued events if they exceed m.maxBytes, and reports whether it did.
 //
-// NB: even events that are ready to be published are dropped, so the caller should take those first.
+// NB: take the events of closed revisions first, or they are dropped too.
 func (m *merge) enforceLimit() (dropped bool) {
 	// Do not count the revision with the most bytes, so that a revision of any size can be published.
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
@@ -153,23 +145,18 @@ func (m *merge) enforceLimit() (dropped bool) {
 	return true
 }
 
-// publication is one update for the [Sink]. It carries the events since the previous publication, and the revision that
-// the sink advances to.
+// publication is one update for the [Sink].
 type publication struct {
 	events []*mvccpb.Event
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, tells the sink to skip ahead to this revision. The skipped events are unavailable, because
-	// they were dropped or a group was restored from a snapshot.
+	// missingRev, if not 0, tells the sink to skip to this revision first.
 	missingRev int64
 }
 
-// takeBulk dequeues the bulk deletes at or below the closed revision, and returns them as updates for the [Sink]. The
-// events that precede a bulk delete must be published first, so takeBulk dequeues these events too.
-//
-// For example, a bulk delete at revision 7 yields one update for the events up to 6, and one for revision 7. Events
-// after 7 stay queued.
+// takeBulk dequeues the bulk deletes up to the closed revision, and the events that precede them. Each revision with a
+// bulk delete gets its own update.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -187,11 +174,7 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take removes and returns the events at or below closedRev.
-//
-// Events are missing if a group was restored from a snapshot, or if they were dropped for exceeding the size limit. In
-// that case missingRev is the revision to which the sink must skip before it receives the returned events. If no events
-// are missing, missingRev is 0.
+// take removes and returns the events up to closedRev. If missingRev is not 0, the sink must skip to it first.
 func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
 		missingRev = min(m.missingRev, closedRev)
@@ -199,8 +182,7 @@ func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64)
 			m.missingRev = 0
 		}
 	}
-	// In the usual case only one group has events, and all of them are at or below the closed revision. The loop
-	// then takes these events in one iteration, without copying them.
+	// Usually only one group has events, and one iteration takes them without copying.
 	for {
 		q, end := m.next(closedRev)
 		if q == nil {
@@ -255,10 +237,8 @@ func (q *eventQueue) drop(m *merge, n int) {
 	q.events, q.subs = q.events[n:], q.subs[n:]
 }
 
-// next returns the queue with the oldest event, or nil if no event is at or below the closed revision.
-//
-// The caller may drain that queue up to endPos, exclusive. endPos is the oldest event of the other queues, or the end
-// of the closed revision if that comes first.
+// next returns the queue with the oldest event, or nil if no event is at or below the closed revision. The caller may
+// drain that queue up to endPos, exclusive.
 func (m *merge) next(closed int64) (oldest *eventQueue, endPos eventPosition) {
 	endPos = eventPosition{closed + 1, 0}
 	for i := range m.queues {

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Promise is a guarantee from the sequencer to the other members. Once a member has applied each group's log up to the
-// index in Promise.Indexes, it has every change up to revision Promise.Closed (docs/protocol.md, 4).
+// Promise is the sequencer's guarantee that a member has every change up to Closed once it has applied the logs up to
+// Indexes (docs/protocol.md, 4).
 type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64
@@ -20,8 +20,7 @@ type Promise struct {
 // to Promise.Indexes.
 const maxPromises = 64
 
-// Promise returns the closed revision, and the log index that each group must apply to have every change up to that
-// revision. It returns false if this member is not the sequencer.
+// Promise returns a promise for the closed revision. It returns false if this member is not the sequencer.
 func (l *Line) Promise() (Promise, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -35,8 +34,7 @@ func (l *Line) Promise() (Promise, bool) {
 	return p, true
 }
 
-// AddPromise records a [Promise] from the sequencer. Once this member has applied the raft logs up to p.Indexes, it has
-// every change up to revision p.Closed.
+// AddPromise records a [Promise] from the sequencer.
 func (l *Line) AddPromise(p Promise) {
 	if len(p.Indexes) != len(l.groups) {
 		return
@@ -46,20 +44,15 @@ func (l *Line) AddPromise(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// The list is full, so drop the newest [Promise] to make room. The oldest promise is the closest to
-			// becoming usable, because it needs the lowest log indexes. If it were dropped instead, a member that
-			// always lags might never get to use any promise.
+			// Drop the newest promise, not the oldest, or a member that always lags might never reach one.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// closedByPromisesLocked returns the highest [Promise.Closed] among the usable promises, or 0 if there is none. It
-// drops the promises for revisions at or below the result.
-//
-// A promise is usable once this member has applied each group's log up to the index in [Promise.Indexes]. The member
-// then has every change up to the promised revision.
+// closedByPromisesLocked returns the highest promised revision whose log indexes are applied, or 0 if there is none. It
+// drops the promises up to that revision.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

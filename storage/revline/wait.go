@@ -15,13 +15,11 @@ var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the r
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds a log index for each group, in the order of Config.Groups. A group must apply its log up to that
-	// index before it serves the read.
+	// Indexes holds a log index for each group, in the order of Config.Groups.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is a log index that the core group must apply before the read is served, even if the read does not
-	// touch core.
+	// MinCoreIndex is a log index that core must apply first, even if the read does not touch core.
 	MinCoreIndex uint64
 }
 
@@ -131,20 +129,17 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether this member, as a former sequencer, can read the given groups at revision
-// without waiting. That is the case if revision dates from this member's last epoch or earlier, and the groups have
-// applied every change up to that revision. The result is false while this member is the sequencer.
+// HasAppliedOwnChanges reports whether this member is a former sequencer that can read the given groups at revision
+// without waiting.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// This member knows which of its own writes are still unapplied. It does not know that for a later sequencer's
-	// writes, whose revisions are all above l.ownRevision.
+	// Above l.ownRevision, a later sequencer may have writes in flight that this member does not know of.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
-// CompleteRevision returns a revision up to which this member has applied every change in the given groups. It ignores
-// the other groups, so the result can be above [Line.Closed]. The result is never below Closed, and never above the
-// current revision.
+// CompleteRevision returns a revision up to which this member has applied every change in the given groups. It lies
+// between [Line.Closed] and [Line.Present].
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -170,8 +165,7 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until each of the given groups has applied its log up to its index in p.Indexes. It also waits for
-// the core group to reach p.MinCoreIndex.
+// WaitPoint blocks until the given groups have applied their logs up to p.Indexes, and core up to p.MinCoreIndex.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {
