@@ -40,8 +40,7 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// Some paths have two segments. Custom resources and a few built-in resources start with their API group, which
-	// contains a dot. Services and endpoints are at services/specs and services/endpoints.
+	// A path has two segments if it starts with "services" or with an API group, which contains a dot.
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {
@@ -55,8 +54,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the prefix of key that identifies its resource, such as "/registry/pods/". No other resource has
-// keys with that prefix. ResourcePath returns nil if key does not name an object. It does not allocate.
+// ResourcePath returns the prefix of key that identifies its resource, such as "/registry/pods/", or nil if key does
+// not name an object. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {

@@ -21,12 +21,10 @@ const (
 	maxDomainBytes = 253
 )
 
-// Parse builds a routing table from the values of --resource-groups and --etcd-prefix.
+// Parse builds a routing table from --resource-groups and --etcd-prefix. resourceGroups is a list of "resource#group"
+// pairs, separated by semicolons.
 //
-// resourceGroups is a list of "resource#group" pairs, separated by semicolons. The package documentation explains the
-// resource names. Keys belong to the core group by default, so assigning a resource to core adds no route to the table.
-//
-// Core has group ID 1. The other groups get IDs from 2 upwards, in the order of their names.
+// Core has group ID 1. The other groups follow in the order of their names.
 func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	prefix, err := normalizePrefix(etcdPrefix)
 	if err != nil {
@@ -102,8 +100,7 @@ func parseEntry(s string) (entry, error) {
 	return entry{resource, group}, nil
 }
 
-// normalizePrefix cleans a prefix as kube-apiserver does: the result has a leading slash and no redundant slashes.
-// Only "/" ends with a slash.
+// normalizePrefix cleans a prefix as kube-apiserver does. The result starts with a slash, and only "/" ends with one.
 func normalizePrefix(s string) (string, error) {
 	if !isPlain(s) {
 		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)

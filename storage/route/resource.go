@@ -32,8 +32,7 @@ var builtinGroups = []string{
 	"storagemigration.k8s.io",
 }
 
-// builtinPaths lists the built-in resources that kube-apiserver stores under a key path other than their name. For
-// example, nodes are stored under "minions".
+// builtinPaths lists the built-in resources whose key path differs from their name.
 var builtinPaths = []struct {
 	groups   []string
 	resource string

@@ -7,9 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers Kubernetes resources, so that metrics can keep one counter for each. Only the resources that a
-// [Table] routes outside core get their own number. All other keys share [Other], so clients cannot add counters by
-// inventing keys. A Resources value is immutable, and is safe for concurrent use.
+// Resources numbers the resources that a [Table] routes outside core, for metrics. All other keys share [Other], so
+// clients cannot add counters by inventing keys. It is immutable.
 type Resources struct {
 	table *Table
 	names []string
@@ -18,8 +17,7 @@ type Resources struct {
 	numbers []int
 }
 
-// Other and OtherName are the number and the name of the catch-all resource in [Resources]. It covers all keys that the
-// core group owns.
+// Other and OtherName are the number and name that [Resources] gives to all of core's keys.
 const (
 	Other     = 0
 	OtherName = "other"
@@ -32,8 +30,7 @@ func (t *Table) Resources() *Resources {
 		if t.owners[i] == mvcc.CoreGroup {
 			continue
 		}
-		// border is the first key of a routed range. It may lack the trailing slash, as in /registry/pods. Add the
-		// slash, so that /registry/pods and /registry/pods/ get the same resource name.
+		// Give /registry/pods and /registry/pods/ the same name.
 		name := Prefix(t.prefix).ResourceName(strings.TrimSuffix(string(border), "/") + "/")
 		n := slices.Index(r.names, name)
 		if n < 0 {

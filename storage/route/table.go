@@ -105,8 +105,7 @@ func (t *Table) extend(border string, owner mvcc.GroupID) {
 	if n > 0 && t.owners[n-1] == owner {
 		return
 	}
-	// Table.Segments hands this slice to its callers. Clip it, so that a caller's append makes a copy instead of
-	// writing into the shared array.
+	// Clip the slice, because callers of Segments might append to it.
 	t.borders = append(t.borders, slices.Clip([]byte(border)))
 	t.owners = append(t.owners, owner)
 }
@@ -124,8 +123,7 @@ func (t *Table) Lookup(name string) (Group, bool) {
 	return Group{}, false
 }
 
-// EtcdPrefix returns the common prefix of the routes, which is kube-apiserver's --etcd-prefix. The result has a leading
-// slash and no trailing one. It is empty if there are no routes.
+// EtcdPrefix returns the table's normalized --etcd-prefix, or "" if there are no routes.
 func (t *Table) EtcdPrefix() string { return t.prefix }
 
 // Equal reports whether two tables have the same groups with the same keys.
@@ -177,8 +175,7 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut returns the end of span or the end of the table's i-th key range, whichever comes first. It also reports whether
-// span continues past that range.
+// cut returns the end of span or of the table's i-th key range, whichever comes first.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

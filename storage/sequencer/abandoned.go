@@ -21,28 +21,22 @@ type StoredReplica struct {
 
 // Findings is the result of [FindAbandoned].
 type Findings struct {
-	// FirstAbandoned holds one log index for each replica given to FindAbandoned. The replica's entries from that index
-	// on were provably never committed. The index is 0 if there is no such proof.
+	// FirstAbandoned holds, for each replica, the log index from which entries were provably never committed, or 0.
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is not 0 if this member has only a part of a committed multi-group change. That happens if
-	// another group received its part while core's replica lagged behind.
-	//
-	// The value is the index at which core's log should have the first such change. The cluster committed the change at
-	// that index, so the entries in core's local log from there on were never committed.
+	// MissingDecision is the index of the first committed decision that core's local log lacks, although another group
+	// has its completion. Core's local entries from there on were never committed. It is 0 if none is missing.
 	MissingDecision uint64
-	// Unverified is set if MissingDecision may have overlooked a missing decision. That happens if a group has applied
-	// a multi-group change, but has compacted the revisions needed to compare the change with core's log.
+	// Unverified is set if a compaction prevented a check, so that a missing decision may have been overlooked.
 	Unverified bool
 }
 
-// FindAbandoned searches one member's raft logs for abandoned entries: entries that were still uncommitted when the
-// next epoch began. The next sequencer may have reused their revisions, so --force-new-cluster must not commit them.
-// replicas[0] must be core's replica.
+// FindAbandoned searches one member's raft logs for entries that were still uncommitted when the next epoch began.
+// Their revisions may have been reused, so --force-new-cluster must not commit them. replicas[0] must be core's.
 //
-// NB: it reports an entry only with proof, such as a newer write in another group that reuses the entry's revision (see
-// [survey.isAbandoned]). The stored commit index is no proof: after a crash, acknowledged writes can lie above it.
+// NB: it reports an entry only with proof. The stored commit index is no proof: after a crash, acknowledged writes can
+// lie above it.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -81,9 +75,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Some group has its part of a change that core committed at index s.lastCompleted. If this member's entry at that
-	// index of core's log is abandoned, then it is a different entry, and the log lacks the committed change. The
-	// earlier checks can miss this: they compare only effects, and the two entries may happen to have the same effects.
+	// Core committed a decision at s.lastCompleted. If the local entry there is abandoned, it is not that decision,
+	// even if it has the same effects.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -94,25 +87,21 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites shows at which revision each epoch started to write in each group's unapplied log. isAbandoned uses
-	// it to find reused revisions. Completions do not count, because they can carry an older epoch's revisions.
+	// firstWrites holds each epoch's first write in each group's unapplied log. Completions do not count, because they
+	// can carry an older epoch's revisions.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions, in each group other than core, of the change that decisionID identifies. A change
-	// is a batch of requests, so it can have several revisions.
+	// decision holds the revisions of that change in each group other than core.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps revisions to the IDs of the committed multi-group changes that own them. If a log entry has such a
-	// revision but does not belong to the owning change, the entry was never committed. The map is filled from core's
-	// last applied change, and from the completions in the other groups' unapplied logs.
+	// decidedBy maps revisions to the IDs of the committed decisions that are known to own them.
 	decidedBy map[int64]uint64
-	// lastCompleted is the ID of the newest multi-group change that has a part logged or applied in a group other than
-	// core. A change's ID is its index in core's log.
+	// lastCompleted is the ID of the newest decision with a logged or applied completion. A decision's ID is its index
+	// in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the possibly uncommitted decisions in core's log, split into one part for each affected group other
-	// than core. The parts are compared with the effects that those groups really received.
+	// parts holds the possibly uncommitted decisions in core's log, split by group.
 	parts map[partID]loggedPart
 }
 
@@ -122,15 +111,13 @@ type partID struct {
 	group    mvcc.GroupID
 }
 
-// loggedPart holds one group's share of the effects of a multi-group change. epoch is the epoch of the core entry that
-// decides the change.
+// loggedPart holds a decision's epoch, and its effects on one group.
 type loggedPart struct {
 	epoch   uint64
 	effects []byte
 }
 
-// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that might not be committed,
-// noteCoreEntry saves the decision's effects for each other group, to be compared with that group's log and state.
+// noteCoreEntry records an unapplied entry of core's log.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -143,22 +130,18 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that a group has logged or applied its part of the multi-group change id, but core's log has no
-// matching entry.
+// noteMismatch records that a group's completion of decision id has no matching entry in core's log.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
 }
 
-// checkAppliedCompletion checks that core's log contains the last multi-group change that the store has applied. If
-// core's log lacks that change, this member has only a part of the change, and s.MissingDecision is set.
+// checkAppliedCompletion checks that core's log has the decision that the store last completed.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// Finding a decision at index applied.Completed of core's log does not prove that the group has applied that
-	// decision. A newer sequencer may have committed a different decision at that index. So check that the group has
-	// applied the logged decision's effects.
+	// A newer sequencer may have committed a different decision at the same index, so compare the effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -211,8 +194,7 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if err != nil {
 			return err
 		}
-		// A completion applies one group's part of a multi-group change. It is never abandoned, because it is proposed
-		// only after core has committed the decision. This holds even if the decision is from an older epoch.
+		// A completion is never abandoned, because its decision is already committed.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)
@@ -249,10 +231,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// Had cand been committed, every newer epoch would have applied cand in all groups that cand changes, and then
-	// continued above cand's revisions. So cand is abandoned if a newer epoch's first write meets either condition:
-	//   - The write starts at or below cand's highest revision.
-	//   - The write is in another group that cand changes, and does not come after that group's part of cand.
+	// Had cand been committed, a newer epoch would have completed it in all its groups before writing, and would have
+	// continued above its revisions.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -288,12 +268,10 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	case applied.Epoch <= w.epoch: // No conflict: only a later sequencer could have reused w's revisions.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// This group has completed multi-group changes up to w or beyond. So it may have applied its part of w, and
-		// proves nothing against w.
+		// The group may have applied its part of w, so it proves nothing.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
-		// This group has reached the first revision of its part of w, but has not applied that part. A group applies
-		// revisions in order, so w was not committed.
+		// The group has skipped its part of w, so w was not committed.
 		return true, nil
 	}
 	for _, revision := range w.revisions {
@@ -304,8 +282,7 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	return false, nil
 }
 
-// revisionsByGroup returns the revisions that a multi-group change creates in each group other than core. Its argument
-// is the encoded effects on those groups, as stored in a [group.KindDecision] entry.
+// revisionsByGroup returns the revisions, by group, in a result of encodeEffects.
 func revisionsByGroup(encoded []byte) (map[mvcc.GroupID][]int64, error) {
 	effects, err := decodeEffects(encoded)
 	if err != nil {

@@ -19,8 +19,7 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// A [round] accepts no more multi-group requests once its changes reach maxRoundChangeBytes. This keeps rounds
-	// short: a round blocks all other requests to its groups.
+	// maxRoundChangeBytes keeps rounds short, because a round blocks all other requests to its groups.
 	maxRoundChangeBytes = 1 << 20
 )
 
@@ -44,8 +43,7 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests that run together. While it runs, the groups of these requests are on hold:
-// they evaluate no other requests.
+// round is a batch of multi-group requests. While it runs, its groups are on hold: they evaluate no other requests.
 type round struct {
 	epoch uint64
 	// groups is the set of raft groups that are still on hold for this [round].
@@ -66,8 +64,7 @@ type round struct {
 	stop    context.CancelFunc
 	// startTime is when this [round] began to block its groups. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// pause is the call of [Sequencer.Pause] that this round serves, or nil. A pause stops evaluation in all groups,
-	// until the caller resumes them or the epoch ends.
+	// pause is the call of [Sequencer.Pause] that this round serves, or nil.
 	pause *call
 }
 
@@ -140,16 +137,14 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's set of groups only now, because the set can grow while the request is queued. For
-		// example, a lease revocation needs every group that uses the lease. A group other than core starts to use a
-		// lease only through a multi-group request, and no such request is running now.
+		// NB: determine the groups only now, between rounds. An earlier round can add to them, for example by using a
+		// lease in a new group.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Put the core group on hold last (see Group.Hold), so that it keeps working while the other groups finish their
-	// in-flight requests.
+	// Hold core last, so that it keeps working while the other groups drain.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -181,8 +176,7 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	}
 }
 
-// evaluateLocked starts to evaluate a batch of multi-group requests. It is called once all the groups that they touch
-// have paused their own evaluation (see [group.Group.Hold]).
+// evaluateLocked starts to evaluate a round, once all its groups are on hold.
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
@@ -237,8 +231,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The batch's epoch has ended. Epochs share one evaluator, so a new epoch may be waiting for this evaluation to
-		// finish. Begin the new epoch if it is otherwise ready.
+		// The round's epoch has ended. A new epoch may be waiting for the evaluator.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -287,11 +280,9 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers a batch of multi-group requests that changed nothing. The answers wait until raft
-// confirms that this member still leads the core group.
+// answerUnchangedLocked answers a round that changed nothing, once raft confirms that this member still leads core.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave s.round set until raft has confirmed the leadership. If the epoch ends before that, endLocked needs s.round
-	// to fail the waiting requests.
+	// Leave s.round set, so that endLocked can fail the requests if the epoch ends first.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -312,9 +303,7 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked commits a batch of requests that changes several groups, in two steps:
-//  1. All the changes go to the core group's log, in one entry called the decision.
-//  2. Each other group's changes go to that group's log, in an entry called a completion.
+// decideLocked commits a round that changes several groups: first the decision, then the completions.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()
@@ -332,10 +321,9 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets the core group resume its single-group requests, while the other groups still apply the batch
-// rd. Multi-group requests keep waiting until the whole batch is applied.
+// releaseCoreLocked lets core resume its single-group requests while the other groups apply their completions.
 //
-// REQUIRES: the core group has applied its part of the batch.
+// REQUIRES: core has applied the decision.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	// Reads that touch only core need not wait for this batch any longer.
@@ -364,9 +352,8 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.maybeStartRoundLocked()
 }
 
-// encodeEffects encodes the effects that a multi-group change has outside the core group. The result is stored in
-// core's log and state. For each group it holds the group's ID and the length of its effects, as varints, and then
-// the effects. The encoding is part of the log's format, and should not be changed.
+// encodeEffects encodes a decision's effects outside core. For each group, it writes the ID and the length as varints,
+// and then the effects. The encoding is part of the log's format, and should not be changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {
@@ -377,8 +364,8 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-// LastDecision returns the ID of the last multi-group change that the core group has decided and applied. It also
-// returns the other groups that the change affects. The ID is 0 if there has been no such change.
+// LastDecision returns the ID of core's last applied decision, and the other groups that it affects. The ID is 0 if
+// there is none.
 func LastDecision(core *mvcc.Store) (id uint64, groups []mvcc.GroupID, _ error) {
 	id, others, err := core.Decision()
 	if err != nil {

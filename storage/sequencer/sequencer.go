@@ -48,8 +48,7 @@ type Sequencer struct {
 	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
 	// inboxes.
 	mu sync.Mutex
-	// epoch identifies this member's current period as the sequencer, or is 0 if there is none. It is set as soon as
-	// the fences (the log entries that start the epoch in each group) are proposed.
+	// epoch is this member's epoch, or 0. It is set as soon as the fences are proposed.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
@@ -59,13 +58,12 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once this sequencer has proposed the remaining parts of any multi-group change that
-	// the previous sequencer left unfinished. Until then, pendingCompletions is not meaningful.
+	// completionsProposed is set once this epoch has proposed any missing completions. Until then, pendingCompletions
+	// is not meaningful.
 	completionsProposed bool
 	queue               []*call
 	round               *round
-	// evaluating is set while a batch of multi-group requests (a [round]) is being evaluated. The batch may have
-	// started in an earlier epoch.
+	// evaluating is set while a [round] is being evaluated, even one from an earlier epoch.
 	evaluating bool
 
 	counts counts
@@ -82,8 +80,7 @@ func New(cfg Config) *Sequencer {
 	return &Sequencer{cfg: cfg}
 }
 
-// Start gives the Sequencer its raft groups. Their order must match the order in the [revline.Line]. Start must be
-// called before any other method.
+// Start gives the Sequencer its groups, in the order of [revline.Config.Groups].
 func (s *Sequencer) Start(groups []*group.Group) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -94,16 +91,15 @@ func (s *Sequencer) Start(groups []*group.Group) {
 	s.completed = make([]uint64, len(groups))
 }
 
-// Epoch returns this member's epoch, or 0 if the member is not the sequencer. It also reports whether the epoch has
-// begun, that is, whether revisions are being handed out.
+// Epoch returns this member's epoch, or 0 if it is not the sequencer. begun reports whether it hands out revisions yet.
 func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.epoch, s.begun
 }
 
-// SetLeaderTerm records that this member is the leader of the core group in the given raft term. The member has already
-// applied all entries of earlier terms. A term of 0 means that the member is no longer the leader.
+// SetLeaderTerm records that this member leads core in the given term, and has applied all entries of earlier terms. A
+// term of 0 means that it no longer leads.
 func (s *Sequencer) SetLeaderTerm(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,10 +116,8 @@ func (s *Sequencer) SetLeaderTerm(term uint64) {
 	}
 }
 
-// Fenced records that s.groups[i] has applied the fence of the given epoch. After this log entry, the group drops all
-// entries of earlier epochs.
-//
-// lastCompleted is the ID of the last multi-group change that the group has applied.
+// Fenced records that s.groups[i] has applied the fence of the given epoch. lastCompleted is the ID of the last
+// decision that the group has completed.
 func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -144,9 +138,7 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	}
 }
 
-// completeLocked finishes the last change that spanned several groups. The core group has committed that change, but
-// other groups might not have applied their parts. completeLocked proposes each missing part in its group, as an entry
-// of kind [group.KindCompletion]. The new epoch begins only after these entries are applied.
+// completeLocked proposes the missing completions of core's last decision. The epoch begins once they are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {
@@ -198,8 +190,7 @@ func (s *Sequencer) maybeBeginLocked() {
 		return
 	}
 	if !s.cfg.Line.Begin(s.epoch) {
-		// Another sequencer has taken over before s.epoch could begin. [Sequencer.Fenced] cleans up once a group
-		// applies the first entry of a newer epoch.
+		// Another sequencer has taken over. [Sequencer.Fenced] will clean up.
 		return
 	}
 	s.begun = true
@@ -244,8 +235,8 @@ func (s *Sequencer) endLocked() {
 	}
 }
 
-// ReadPoint finds the revision and the log indexes that a linearizable read of the groups must wait for
-// (docs/protocol.md, 5), and passes them to fn. If this member is not the sequencer, fn gets [group.ErrNotSequencer].
+// ReadPoint calls fn with the point for a linearizable read of the groups (docs/protocol.md, 5). If this member is not
+// the sequencer, fn gets [group.ErrNotSequencer].
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {

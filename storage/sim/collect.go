@@ -10,8 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Collect runs a streamed read of r, and assembles the streamed keys into one result. It returns an error if the result
-// does not match the totals that the stream announced ([evaluate.Extent]).
+// Collect assembles a streamed read of r into one result, and checks it against the announced [evaluate.Extent].
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue
@@ -30,9 +29,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// The range has announced its size before streaming its keys. That size must not be below the real one, and may
-	// exceed it by at most MaxExcess bytes per key. For a keys-only range any excess is allowed, because the announced
-	// size may count the values too.
+	// The announced size may exceed the real one by MaxExcess per key. For a keys-only range, it may count the values
+	// too.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
