@@ -56,8 +56,8 @@ func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (
 	if err != nil {
 		return "", err
 	}
-	// Admission control tells clients apart by their addresses. Without the address, all HTTP clients would share the
-	// same queues, and one client with wrong passwords could fill them.
+	// Pass the address on, or all HTTP clients would share the same admission queues, and one with wrong passwords
+	// could fill them.
 	ctx, release := s.loopback.FromAddress(ctx, remoteAddr)
 	defer release()
 	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})

@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// As in etcd, each new lease and each put is charged a fixed overhead, in bytes. A put is also charged for its key and
-// value.
+// As in etcd, each new lease and each put is charged a fixed overhead, in bytes.
 const (
 	leaseOverhead = 64
 	keyOverhead   = 256
@@ -65,8 +64,7 @@ func cost(op evaluate.Op) int64 {
 	return 0
 }
 
-// fits reports whether a request stays within the quotas. If a new alarm must be raised, fits returns that alarm too.
-// It does not block.
+// fits reports whether a request stays within the quotas, and returns the alarm to raise, if any. It does not block.
 func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	n := cost(op)
 	if n == 0 {
@@ -93,8 +91,7 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	return true, nil
 }
 
-// check returns ErrGRPCNoSpace if a request would exceed a quota. In that case it first raises a NOSPACE alarm, unless
-// the alarm is already active.
+// check raises a NOSPACE alarm and returns ErrGRPCNoSpace if a request would exceed a quota.
 func (q *quota) check(ctx context.Context, op evaluate.Op) error {
 	ok, raise := q.fits(op)
 	if ok {

@@ -18,8 +18,7 @@ import (
 // most two messages in memory.
 const streamChunkBytes = 256 << 10
 
-// Range reads keys at one revision. The response header carries the current revision, even if the client reads
-// at an older revision.
+// Range reads keys at one revision. The response header always carries the current revision.
 func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
@@ -57,8 +56,7 @@ type streamError struct{ error }
 
 func (e streamError) Unwrap() error { return e.error }
 
-// RangeStream is like Range, but sends the answer in chunks. Only the last chunk has the fields Header,
-// More and Count, so the merged chunks equal the answer of Range.
+// RangeStream is like Range, but sends the answer in chunks. Only the last chunk has Header, More and Count.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	return s.admitter.admitStream(r, stream, s.sendChunks)
 }

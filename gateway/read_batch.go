@@ -9,12 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// readDelayLimit bounds how long a read waits for the earlier reads in its batch. A read usually takes
-// microseconds, but it may need the disk.
+// readDelayLimit bounds how long a read waits for earlier reads in its batch, which may need the disk.
 const readDelayLimit = time.Millisecond
 
-// A batchReader answers readBatches. It reuses one worker goroutine for successive batches, because a new goroutine
-// would have to grow its stack, which takes as long as a read.
+// A batchReader answers readBatches. It reuses one goroutine, because growing a new stack takes as long as a read.
 type batchReader struct {
 	// work passes a batch to the worker goroutine. A send succeeds only if the worker is idle.
 	work chan *readBatch
@@ -47,8 +45,8 @@ func (r *batchReader) run(b *readBatch) {
 	}
 }
 
-// A readBatch is a list of single-key reads. One goroutine answers them in order. If that takes too long,
-// the finished answers are sent, and another goroutine takes over the remaining reads.
+// A readBatch is a list of single-key reads. One goroutine answers them in order, and another takes over after
+// readDelayLimit.
 type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
@@ -94,8 +92,7 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// takeOver runs on a timer's goroutine once the batch has taken longer than readDelayLimit. It sends the finished
-// answers and runs the remaining reads.
+// takeOver sends the finished answers of a slow batch, and runs its remaining reads.
 func (b *readBatch) takeOver() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

@@ -5,8 +5,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// RecordsChanged updates the server's cached copy of a table of cluster data, such as users or alarms. It must be
-// called after each change of the table (see member.Config). It does not block.
+// RecordsChanged updates the server's cached copy of a table. It must be called after each change of the table, and
+// does not block.
 func (s *Server) RecordsChanged(table string) {
 	switch table {
 	case alarm.Table:
@@ -16,9 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the server's cached alarms and users, to pick up the changes that the callback
-// [Server.RecordsChanged] has missed. Call ReloadRecords once at startup, as soon as the store's changes reach that
-// callback.
+// ReloadRecords refreshes the cached alarms and users. Call it at startup, once [Server.RecordsChanged] is hooked up,
+// to pick up earlier changes.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

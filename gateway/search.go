@@ -34,8 +34,7 @@ func (s *searchServer) Find(ctx context.Context, r *searchpb.FindRequest) (*sear
 	return s.findAs(ctx, by, r)
 }
 
-// Find searches on behalf of a caller that is already authenticated. It covers only the keys that the caller
-// may read. Its errors are gRPC statuses.
+// Find searches the keys that an authenticated caller may read. Its errors are gRPC statuses.
 func (s *Server) Find(ctx context.Context, by Caller, r *searchpb.FindRequest) (*searchpb.FindResponse, error) {
 	return s.search.findAs(ctx, by, r)
 }

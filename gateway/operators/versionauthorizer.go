@@ -22,8 +22,7 @@ const namespacesPath = "namespaces"
 // allResources is the wildcard resource "*". Reading it requires permission to read every resource.
 var allResources = schema.GroupResource{Group: "*", Resource: "*"}
 
-// versionAuthorizer decides which versions a user may read. A user may read the versions of an object only if they may
-// read the object itself.
+// versionAuthorizer lets a user read the versions of an object only if they may read the object itself.
 type versionAuthorizer struct {
 	prefix route.Prefix
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
@@ -36,11 +35,9 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource maps a storage path, such as "deployments", to the resource whose permissions guard it. An unknown path maps
-// to allResources, which demands the widest permission.
+// resource returns the resource whose permissions guard a storage path, or allResources if the path is unknown.
 //
-// Permission checks start from the path that is really read, and not from the request's resource name. Otherwise a user
-// could name one resource and be given the keys of another.
+// Checks must start from the path that is read, or a user could name one resource and get the keys of another.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known
@@ -51,8 +48,8 @@ func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check authorizes the query q. It returns an error if the requesting user lacks permission to read the resource or
-// object named in q. Otherwise it returns a function that reports whether the user may read a given key.
+// check fails unless the user may read the resource or object that q names. visible reports whether they may read a
+// key.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -82,22 +79,20 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// Return an error if the user is not allowed to read the queried objects. Merely filtering out their keys would
-	// produce a misleading empty list.
+	// Fail, because merely hiding the keys would produce a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}
 	return visible, err
 }
 
-// enclosingRefs returns the sets of objects that contain an object. For a Pod, these can be "all Pods" and "the Pods in
-// its namespace". A user who may read any of these sets may see the object.
+// enclosingRefs returns the scopes that contain an object, such as all Pods and the Pods in its namespace. Permission
+// for any of them makes the object visible.
 func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest scope first: "all Pods" comes before "the Pods in one namespace". Authorization decisions are
-	// cached, so if the user may read the widest scope, most objects need no further check.
+	// Put the widest scope first, because its cached decision covers the most objects.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -114,8 +109,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	return all
 }
 
-// maxReviews limits the SubjectAccessReviews that are sent to kube-apiserver for one page of a list. The reviews are
-// sent one at a time. Meanwhile, the request occupies one of the few slots for reading the history.
+// maxReviews limits the SubjectAccessReviews for one page. They run one at a time, while the request holds one of the
+// few history slots.
 const maxReviews = 2000
 
 // A kubeUser represents a user of kube-apiserver for the duration of one request.
@@ -125,11 +120,8 @@ type kubeUser struct {
 	known map[objectRef]bool
 }
 
-// mayReadAny reports whether the user may read at least one of refs. A ref names an object or a set of objects, such as
-// the Pods in a namespace.
-//
-// It returns an error if kube-apiserver does not answer. Returning false instead would silently omit objects from a
-// list.
+// mayReadAny reports whether the user may read any of refs. It fails if kube-apiserver does not answer, so that a list
+// never silently omits objects.
 func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
 	for _, at := range refs {
 		allowed, ok := u.known[at]
@@ -152,8 +144,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 	return false, nil
 }
 
-// attributes describes a read of the given scope (a resource, a namespace or an object) in the form that
-// kube-apiserver's authorizer expects.
+// attributes describes a read of the given scope to kube-apiserver's authorizer.
 func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{

@@ -39,8 +39,7 @@ const (
 	pageVersions = 500
 	// pageBytes limits the size of the values in one page. A page that reaches the limit ends early.
 	pageBytes = 8 << 20
-	// scanBytes limits the bytes that are read for one page. The page ends early at this limit. Objects that the
-	// label selector rejects also count toward it.
+	// scanBytes limits the bytes read for one page, including objects that the label selector rejects.
 	scanBytes = 64 << 20
 	// fewVersions is the largest page size for which the history is read in small batches (see
 	// member.VersionsRequest.Few).
@@ -79,8 +78,7 @@ type versions struct {
 	prefix route.Prefix
 	clock  clock.Clock
 	rights *versionAuthorizer
-	// acquireSlot limits the concurrent reads of the history. It waits until another read may start (see
-	// Config.AcquireHistorySlot).
+	// acquireSlot is Config.AcquireHistorySlot.
 	acquireSlot func(context.Context) (done func(), err error)
 	authors     historyclient.AuthorsFunc
 	search      gateway.SearchFunc
@@ -116,8 +114,7 @@ func (s *versions) Get(ctx context.Context, name string, _ *metav1.GetOptions) (
 	if err != nil || rev < 1 {
 		return nil, missing
 	}
-	// A resource name such as gadgets.v2.example.com is ambiguous. kubectl takes "v2" as the API version, but it could
-	// also be part of the API group. Try both.
+	// In a name such as gadgets.v2.example.com, "v2" may be the API version or part of the group. Try both.
 	asKubectl, _ := route.PathOf(objects.Resource(name[:first]))
 	asStored, _ := objects.PathOfStored(name[:first])
 	paths := []string{asKubectl}
@@ -302,8 +299,7 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	return r
 }
 
-// keys returns the key range that r selects, as etcd's key and range_end. If r has a name, that is a single key.
-// Otherwise it is a prefix, such as /registry/, /registry/pods/ or /registry/pods/shop/.
+// keys returns the key or prefix that r selects, as etcd's key and range_end.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{r.path, r.namespace} {
@@ -352,13 +348,11 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// The previous page stopped at q.after. Read the remaining versions of that key first, and then continue with
-		// the keys after it.
+		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since tells the client from which revision the whole result is complete, but this read covers only one
-			// key. If that key has no history (h.Partly), h.Since is just the revision of the last compaction. That
-			// value would be wrong for a query of all resources, so clear it.
+			// If this one key has no history, h.Since is just the last compaction. Do not report that for a query of
+			// all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -402,8 +396,7 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects key and the caller may read it. Keys that are not visible never
-// reach the page, so the continue token cannot reveal them.
+// visible reports whether the query selects key and the caller may read it. Other keys never reach the continue token.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -427,8 +420,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. This check is needed even though the scan is limited to the
-// query's key range, because a forged continue token can move the start of the scan.
+// wants reports whether the query selects an object. The key range is not enough, because a forged continue token can
+// move the start of the scan.
 func (q *query) wants(at *objectRef) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),
@@ -441,8 +434,7 @@ func (q *query) wants(at *objectRef) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds v to the page. If alreadyListed is set, v appeared on an earlier page, and is used only to compute the diff
-// of the next version.
+// add adds v to the page. If alreadyListed is set, v serves only as the base of the next version's diff.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

@@ -5,8 +5,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The protobuf tags of the fields of mvccpb.KeyValue. Each tag fits into one byte. They are part of etcd's protocol,
-// and must not be changed.
+// The tags of the fields of mvccpb.KeyValue, as fixed by etcd's protocol. Each fits into one byte.
 const (
 	KVKey     = 1<<3 | 2
 	KVCreate  = 2 << 3
@@ -23,7 +22,7 @@ const (
 	eventPrevKV = 3<<3 | 2
 )
 
-// SizeNum returns the encoded size of a varint field. It returns 0 if v is 0, because the field is then omitted.
+// SizeNum returns the encoded size of a varint field, which is omitted if v is 0.
 func SizeNum(v uint64) int {
 	if v == 0 {
 		return 0
@@ -31,8 +30,7 @@ func SizeNum(v uint64) int {
 	return 1 + protowire.SizeVarint(v)
 }
 
-// SizeBytes returns the encoded size of a field of n bytes. It returns 0 if n is 0, because the field is then
-// omitted.
+// SizeBytes returns the encoded size of a field of n bytes, which is omitted if n is 0.
 func SizeBytes(n int) int {
 	if n == 0 {
 		return 0
@@ -40,8 +38,7 @@ func SizeBytes(n int) int {
 	return SizeField(n)
 }
 
-// SizeField returns the encoded size of a field with n bytes of content, including its tag and length. Unlike
-// SizeBytes, it counts the tag and length even if n is 0.
+// SizeField is like SizeBytes, but counts the tag and length even if n is 0.
 func SizeField(n int) int { return 1 + protowire.SizeVarint(uint64(n)) + n }
 
 // SizeKV returns the size of a KeyValue without tag and length.
@@ -63,12 +60,11 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the minimum size of a value that [Event] treats as large. If an encoded event ends with a large value,
-// Event lets append() allocate the space for the value. That is faster than make(), which would first zero the memory.
+// largeValue is the size from which [Event] lets append allocate the space for a value. Unlike make, append does not
+// zero the memory first.
 const largeValue = 16 << 10
 
-// Event returns the encoding of ev, without PrevKv and without a leading tag and length. It also returns a copy of
-// ev.Kv that shares no memory with ev.
+// Event encodes ev without PrevKv, tag and length. It also returns a copy of ev.Kv that shares no memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
 	room := SizeNum(uint64(ev.Type)) + SizeField(size)

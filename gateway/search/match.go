@@ -29,8 +29,8 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required holds the label keys and values from the selector's key=value terms. An object whose encoding lacks one
-	// of these strings cannot match, and need not be decoded.
+	// required holds the keys and values of the selector's key=value terms. An object that lacks one need not be
+	// decoded.
 	required [][]byte
 	words    []word
 
@@ -76,8 +76,7 @@ func (m *matcher) wants(at ObjectRef) bool {
 	return bytes.Contains(m.folded, m.name)
 }
 
-// needsValue reports whether the value of key must be read to decide the match. It also sets m.missingWords to
-// the search words that the key itself does not contain.
+// needsValue reports whether the match depends on the value of key. It also sets m.missingWords.
 func (m *matcher) needsValue(key []byte) bool {
 	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {
@@ -88,8 +87,8 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains all of m.missingWords. These are the search
-// words that needsValue did not find in the key. A Secret's value never matches a search word.
+// matches reports whether a value satisfies the label selector and contains all of m.missingWords. A Secret's value
+// never matches a word.
 //
 // REQUIRES: the value comes from objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
@@ -136,8 +135,7 @@ func lowerASCII(buf, text []byte) []byte {
 	for ; i+8 <= len(text); i += 8 {
 		x := binary.LittleEndian.Uint64(text[i:])
 		low := x &^ high
-		// Set the high bit of each byte that is an uppercase letter. The three terms test each byte for: at least 'A',
-		// not above 'Z', and not outside ASCII.
+		// Set the high bit of each byte that is at least 'A', at most 'Z', and ASCII.
 		upper := (low + (0x80-'A')*ones) &^ (low + (0x7f-'Z')*ones) &^ x & high
 		binary.LittleEndian.PutUint64(buf[i:], x|upper>>2)
 	}
@@ -149,8 +147,7 @@ func lowerASCII(buf, text []byte) []byte {
 	return buf
 }
 
-// explain decodes a value and returns the path of a field that contains word, with an excerpt. It returns "" if
-// no field does.
+// explain returns the path and an excerpt of a field that contains word, or "" if there is none.
 func explain(plain, word []byte) string {
 	obj, err := objects.Decode(plain)
 	if err != nil {

@@ -27,8 +27,8 @@ type Visible = func(key []byte) (bool, error)
 
 // ObjectRef is the identity of an object, as parsed from its key.
 type ObjectRef struct {
-	// Path is the resource's path below kube-apiserver's --etcd-prefix. If the key does not belong to an
-	// object, Path is empty and Name is the whole key.
+	// Path is the resource's path below --etcd-prefix. If the key is not an object's, Path is empty and Name is the
+	// whole key.
 	Path, Namespace, Name []byte
 }
 
@@ -84,8 +84,7 @@ func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// The resources method resolves a kubectl resource name to storage paths, like [Searcher.Resources]. The caller must
-// hold a search slot (see withSlot).
+// resources is like [Searcher.Resources], but must run within withSlot.
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
 	path, isBuiltin := builtinPath(name)
 	if isBuiltin && !objects.IsExperimental(path) {
@@ -104,8 +103,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedPaths returns the storage paths of the resources with the given name. The name may include the API group. To
-// find out which resources exist, storedPaths reads one key of each.
+// storedPaths returns the paths of the stored resources with the given name, which may include the API group. It reads
+// one key of each resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {

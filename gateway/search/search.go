@@ -67,8 +67,7 @@ func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
 	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, slots)}
 }
 
-// withSlot waits until the limit on concurrent searches allows another one, and then calls fn with a context that ends
-// after maxDuration.
+// withSlot waits for a turn to search, and calls fn with a context that ends after maxDuration.
 func (s *Searcher) withSlot(ctx context.Context, fn func(context.Context) error) error {
 	wait := s.clock.NewTimer(maxWait)
 	defer wait.Stop()
@@ -126,8 +125,7 @@ type finder struct {
 	found   *searchpb.FindResponse
 
 	resources, namespaces tally
-	// responseBytes is the size of the objects in the response, and is checked against maxResponseBytes. explainedBytes
-	// is the size of the values that were decoded for excerpts, and is checked against maxExplainedBytes.
+	// responseBytes and explainedBytes count toward maxResponseBytes and maxExplainedBytes.
 	responseBytes, explainedBytes int
 	// ref is the parsed form of the current key.
 	ref ObjectRef
@@ -161,8 +159,7 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 	return err
 }
 
-// span returns one key range that covers all the given resource paths. A single scan can then read all the
-// resources at the same revision.
+// span returns one key range that covers all paths, so that they are read at the same revision.
 func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
 		return []byte{0}, []byte{0}
@@ -234,8 +231,7 @@ func (f *finder) addResult(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// If a search word was found only in the value, add an excerpt of the value. This never happens for a Secret,
-	// because the matcher finds no words in a Secret's value.
+	// Add an excerpt if a word was found only in the value. That never happens for a Secret.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))
@@ -265,8 +261,7 @@ func (t *tally) add(name []byte) {
 	t.counts[string(name)] = new(int64(1))
 }
 
-// largest returns the resources or namespaces with the most matches. The result has at most maxShares elements. It is
-// nil if the tally has exceeded maxTallyBytes.
+// largest returns up to maxShares names with the most matches, or nil if the tally has exceeded maxTallyBytes.
 func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
 	if t.bytes > maxTallyBytes {
 		return nil
