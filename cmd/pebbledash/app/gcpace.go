@@ -12,41 +12,33 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the lower bound on the heap growth allowed between two garbage collections. If the store is small,
-	// this headroom is a large part of the process's memory.
+	// minHeadroom is the least headroom. With a small store, it is a large part of the process's memory.
 	minHeadroom = 24 << 20
-	// The heap's headroom between two garbage collections is at least 1/minShare of the live heap.
+	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
-	// Between two garbage collections, the heap grows by at most the size of the live heap plus extraHeadroom.
+	// The headroom is at most the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long GC activity must stay low before the [pacer] reduces the allowed heap growth. calmRate and
-	// calmMarking define low activity.
+	// calmTime is how long the GC must stay below calmRate and calmMarking before the headroom is halved.
 	calmTime = 5 * time.Second
-	// busyRate and calmRate are thresholds, in collections per second. Above busyRate, the [pacer] doubles the heap's
-	// headroom. Below calmRate, it may halve the headroom.
+	// busyRate and calmRate are in collections per second. Above busyRate, the headroom doubles.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are thresholds for the GC's work, in bytes of live heap marked per second. The
-	// [pacer] raises the allowed heap growth if the work exceeds busyMarking. It can lower the allowed growth only if
-	// the work is below calmMarking.
+	// busyMarking and calmMarking are in bytes marked per second. Above busyMarking, the headroom doubles.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
-// pacer chooses the heap's headroom: how much may be allocated between two garbage collections. It is not safe for
-// concurrent use.
+// pacer chooses the heap's headroom. It is not safe for concurrent use.
 //
-// By default, Go lets the heap grow to twice its live size. This has two drawbacks:
-//   - A small heap is collected many times a second. These collections keep shrinking the stacks of waiting request
-//     handlers, and account for a third of the CPU time spent on get requests.
-//   - A large, stable heap takes twice the memory that it needs.
+// By default, Go lets the heap double between collections. That wastes memory if the heap is large. If it is small, the
+// frequent collections keep shrinking the handlers' stacks, and take a third of the CPU time of a get.
 type pacer struct {
 	headroom, live uint64
-	// elapsed is the time since the pacer last set the allowed heap growth.
+	// elapsed is the time since the headroom was last set.
 	elapsed time.Duration
-	// collections counts the garbage collections since the pacer last set the allowed heap growth.
+	// collections counts the garbage collections since the headroom was last set.
 	collections uint64
 }
 
@@ -55,8 +47,7 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// Raise the allowed heap growth only after at least two garbage collections. One collection is too small a sample
-	// to show that the GC runs often.
+	// One collection is too small a sample, so raise the headroom only after two.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -68,8 +59,7 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Convert the headroom to a GOGC percentage. The percentage stays in force until the next sample, even if the heap
-	// grows meanwhile. A tiny heap would get a huge percentage, so count the heap as at least minLiveBytes.
+	// Without minLiveBytes, a tiny heap would get a huge percentage, and keep it while it grows until the next sample.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -20,8 +20,7 @@ const (
 type heapUse struct {
 	// collections is the number of garbage collections so far.
 	collections uint64
-	// returnable estimates how many bytes could be returned to the operating system: the free heap, plus the objects
-	// that the last collection did not mark as live.
+	// returnable estimates how many bytes could be returned to the operating system.
 	returnable uint64
 }
 
@@ -49,8 +48,7 @@ func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, f
 		case <-ticker.C():
 		}
 		now := read()
-		// Force a collection if the process is idle. Without allocations, Go collects only on a slow timer, so the
-		// garbage would stay for minutes.
+		// Force a collection, or an idle process would keep its garbage for minutes.
 		if now.collections == before.collections && now.returnable >= minReturnBytes {
 			free()
 			now = read()

@@ -230,8 +230,8 @@ func unreadableError(unreadable []string) error {
 	return fmt.Errorf("cannot print %d of the objects:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// objectsAtMoment returns the objects as they were at the requested time or revision, sorted for kubectl apply. It also
-// returns a message for each unreadable object.
+// objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply, and a message for each
+// unreadable one.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	seen := map[string]bool{}
 	var missing []string

@@ -14,11 +14,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has a version of any key in t. It also returns true if the user lacks the
-// permission to check.
+// mayExist reports whether the history has any key in t. It returns true if the user is not allowed to check.
 //
-// If nothing is found and the history is incomplete, hint tells where the history begins. Append it to the error
-// message.
+// If nothing is found in an incomplete history, hint is a note to append to the error message.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -33,13 +31,11 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	return false, hint, err
 }
 
-// checkNames returns an error if a resource or namespace is not in the history. Without this check, a typo would look
-// like a period without changes.
+// checkNames fails if a resource or namespace is not in the history. A typo must not look like a lack of changes.
 func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// A resource that is not built in and has no CRD is either a typo, or belongs to an aggregated API server.
-		// Accept it only if the history contains at least one of its objects.
+		// An unknown resource may belong to an aggregated API server. Accept it if the history has any of its objects.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
@@ -55,8 +51,7 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 			continue
 		}
 		checked[t.kubeNamespace] = true
-		// The history may drop a Namespace object and still hold objects in that namespace. So if the Namespace
-		// object is missing, look for any object in the namespace.
+		// The history may have dropped the Namespace object, so fall back to any object in the namespace.
 		namespace, contents := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), prefixTarget(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
@@ -67,8 +62,7 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects looks up each [target] that names a single object. It writes a note for each object that the history
-// lacks. If all targets are such missing objects, it returns an error instead.
+// checkObjects writes a note for each named object that the history lacks. It fails if no other target remains.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes a request fail on a member of an older release. Members decode the stored objects for the
-	// operators' API, and an old member silently drops the fields that it does not know.
+	// rejectOldMembers makes requests fail on members of older releases, which silently drop an object's unknown
+	// fields.
 	rejectOldMembers bool
 }
 
@@ -87,8 +87,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls fn for each version in the target's key range. It reads the versions in pages, and calls onHead with
-// the history's current bounds before each page. The bounds can move, because the history drops its oldest versions.
+// versions calls fn for each version in t. Before each page, it calls onHead with the history's current bounds.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.explicit {
 		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
@@ -104,8 +103,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// An old member would return objects with fields missing. To get an error from such a member instead, send the
-		// selector FieldChanged even if it is false: old members reject that selector.
+		// Send FieldChanged even if it is false, because old members reject it.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
@@ -139,10 +137,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for use in a field selector.
-//
-// If the API group begins like a version, as in widgets.v2.example.com, the server would take "v2" for the API version.
-// To prevent this, resourceOf inserts an explicit version: widgets.v1.v2.example.com.
+// resourceOf returns the name of t's resource for a field selector. It turns widgets.v2.example.com into
+// widgets.v1.v2.example.com, or the server would take the group's "v2" for the API version.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

@@ -37,8 +37,7 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// Sort the targets from most to least specific. If several targets select the same object, the plan uses the first
-	// of these targets.
+	// Put the most specific targets first, because the plan uses the first target that selects an object.
 	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
 
 	plan, err := u.planOnce(prefix)
@@ -89,8 +88,8 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection returns an error if the selection matched no object at the requested time or revision. Without this
-// error, a mistyped selection would look as if the selected objects had not changed.
+// checkSelection fails if the selection matched no object at the requested moment. A typo must not look like a lack of
+// changes.
 func (u *undoRun) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false
@@ -147,8 +146,7 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each of the target's objects that has changed since the moment hr.from. If the target names a
-// single object, fn is called even if that object is unchanged.
+// changes calls fn for each object in t that has changed since hr.from. A named object is included even if unchanged.
 func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	hr.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"

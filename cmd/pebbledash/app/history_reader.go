@@ -70,16 +70,15 @@ type target struct {
 	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
 	// CustomResourceDefinitions.
 	isCustom bool
-	// hasCRD is set if the resource has a CustomResourceDefinition. It is also set, as a guess, if the resource's name
-	// has the form plural.group and the user is not allowed to read CRDs.
+	// hasCRD is set if the resource has a CRD. It is a guess if the user cannot read CRDs.
 	hasCRD bool
 	// explicit is set if the user named a resource or a key, rather than whole namespaces.
 	explicit bool
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
 
-	// resource, object and kubeNamespace select versions by resource, object name and namespace when the history is
-	// read through kube-apiserver. An empty field matches everything.
+	// resource, object and kubeNamespace select the versions to read through kube-apiserver. An empty field matches
+	// all.
 	resource, object, kubeNamespace string
 }
 
@@ -89,8 +88,8 @@ func prefixTarget(path string) target {
 	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
 }
 
-// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments the command
-// reads a namespace, or all namespaces.
+// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments it selects
+// whole namespaces.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -203,8 +202,7 @@ func namesOf(args []string) ([]string, error) {
 	return names, nil
 }
 
-// objects returns one [target] for each combination of a resource and a name. An empty name selects all objects of the
-// resource.
+// objects returns a [target] for each resource and name. An empty name selects all objects of the resource.
 func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
@@ -307,15 +305,13 @@ type historyReader struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// The fields from and to bound the time range to read. After the first response, they hold the revisions to which
-	// the server resolved these bounds.
+	// from and to bound the time range to read. The first response pins them to revisions.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
 
-// open returns a reader for the history between the moments start and end, which have the syntax of
-// historyclient.ParseMoment. The targets come from the command line. Their custom resources are resolved here, and an
-// unknown resource or namespace is an error.
+// open returns a reader for the history between the moments start and end. It resolves the custom resources in targets,
+// and fails on an unknown resource or namespace.
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {
@@ -418,8 +414,7 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resource types that have the given name. It searches the history of the
-// CustomResourceDefinitions, from the time or revision hr.from to the present.
+// definitions returns the custom resource types that have had the given name since hr.from.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -441,8 +436,7 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 			return nil
 		})
 	}
-	// A CustomResourceDefinition is named plural.group. If the given name contains a dot, first look for a definition
-	// with that name, because reading all definitions can be slow.
+	// Reading all CRDs can be slow, so first try name as a CRD's own name, plural.group.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}
@@ -514,8 +508,7 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 	}
 }
 
-// pinRevisions sets hr.from and hr.to to the revisions that the first response reports. Later requests then read the
-// same range of revisions.
+// pinRevisions sets hr.from and hr.to to the revisions in h, so that later requests read the same range.
 func (hr *historyReader) pinRevisions(h *historypb.Head) {
 	if hr.head != nil {
 		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)
@@ -541,8 +534,7 @@ func (hr *historyReader) coverageNote() string {
 	return text + "; other members may have older history (select one with --endpoints)"
 }
 
-// warnNotKept writes a warning for each resource for which the member keeps no history. The command's output may lack
-// objects of these resources.
+// warnNotKept warns about each resource for which the member keeps no history.
 func (hr *historyReader) warnNotKept(w io.Writer) {
 	for _, name := range hr.head.GetNotKept() {
 		if name == "*" {

@@ -70,8 +70,7 @@ func newDataDirCommand(
 	return cmd
 }
 
-// noteUnapplied prints a note if the raft log may hold entries that have not been applied to the state database. It
-// also prints one if the state has only part of a multi-group change.
+// noteUnapplied prints a note if the state may lack some raft log entries, or part of a change to several groups.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	incomplete, stateErr := dir.Incomplete()
 	if len(incomplete) > 0 {
@@ -110,8 +109,7 @@ type tableWriter struct {
 	err  error
 }
 
-// tableRows is the number of rows that a tableWriter buffers before it writes them. Each such block of rows gets its
-// own column widths.
+// tableRows is the number of rows that a tableWriter buffers and aligns together.
 const tableRows = 1000
 
 func newTableWriter(out io.Writer) *tableWriter {

@@ -35,8 +35,7 @@ type journalWriter struct {
 	line bytes.Buffer
 }
 
-// newJournalHandler returns a handler that writes to the systemd journal. It fails if the journal is not available. If
-// the journal fails later, lines are written to fallback.
+// newJournalHandler returns a handler that writes to the systemd journal, or to fallback if the journal fails later.
 func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot use --log-outputs=systemd/journal: the systemd journal is not available")

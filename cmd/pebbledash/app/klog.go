@@ -9,18 +9,15 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. It replaces global loggers, so it affects
-// the whole process.
+// routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. It affects the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Log gRPC's errors at debug level, because some only report a client's mistake. The errors are passed to
-	// libraryHandler at LevelInfo, which it turns into debug.
+	// Some of gRPC's errors are only a client's mistake, so use LevelInfo, which libraryHandler lowers to debug.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// DiscardGRPCLogs turns off gRPC's logging. Subcommands do not need that logging, because they report their own errors.
-// The server turns the logging on again in Run, and sends it to the member's logger.
+// DiscardGRPCLogs turns off gRPC's logging, because subcommands report their own errors. Run turns it on again.
 func DiscardGRPCLogs() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }
@@ -48,8 +45,7 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Kubernetes' libraries log this message on every failed retry, so lower it to debug level. If the cause is a
-		// file that cannot be loaded, gateway/serving reports the error itself.
+		// This message repeats on every retry. If a file cannot be loaded, gateway/serving reports that itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// writeYAML writes kv as one YAML document: first its metadata as comments, and then its value. If the value is a
-// Kubernetes object, it is decoded.
+// writeYAML writes kv's value as a YAML document, with its metadata in comments. It decodes Kubernetes objects.
 func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	about := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
 	if kv.Version == 0 {
