@@ -22,8 +22,7 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the raft group that --group-listen-client-urls names for this URL, or "". It does not restrict the
-	// listener, which serves the keys of all groups.
+	// Group is the raft group from --group-listen-client-urls, or "". The listener still serves all groups.
 	Group string
 	// Either, if not nil, is the TLS configuration of a listener that accepts both TLS and plain text.
 	Either *tls.Config
@@ -58,8 +57,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 	return opened, nil
 }
 
-// listenForGroups is like listen, but each URL is for the clients of one raft group. It stores that group's name in
-// Listener.Group.
+// listenForGroups is like listen, but also sets Listener.Group.
 func listenForGroups(urls []options.GroupURL, tlsConfig *tls.Config) ([]Listener, error) {
 	plain := make([]url.URL, 0, len(urls))
 	for _, u := range urls {
@@ -86,8 +84,7 @@ func listenOne(u url.URL) (net.Listener, error) {
 	return entrance.Listen(l), nil
 }
 
-// removeStaleSocket removes a socket file left by a killed process. A socket counts as stale only if it refuses
-// connections. If any other file exists at path, removeStaleSocket returns an error.
+// removeStaleSocket removes a socket file left by a killed process. Any other file at path is an error.
 func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {

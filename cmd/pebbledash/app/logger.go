@@ -40,8 +40,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// The rotating writer opens the file by itself, on its first write. The file was opened above only to
-				// detect a bad path at startup.
+				// The rotating writer opens the file itself, but lazily. f only detects a bad path at startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
@@ -145,8 +144,7 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// A caller may have its own attribute named "msg", which must be kept. The built-in one is always empty
-				// here, because Handle passes on neither the message nor the time.
+				// Keep a caller's own "msg" attribute. Handle leaves the built-in one empty.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

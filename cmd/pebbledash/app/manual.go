@@ -48,8 +48,7 @@ func newManualCommand(flagSets cliflag.NamedFlagSets) *cobra.Command {
 // manual builds a manual page in man(7) format.
 type manual struct{ strings.Builder }
 
-// text writes s as paragraphs. An empty line in s starts a new paragraph. troff joins the lines of a paragraph, except
-// that an indented line always starts a new line.
+// text writes s as paragraphs, which empty lines separate. An indented line is not joined to the previous one.
 func (m *manual) text(s string) {
 	for line := range strings.SplitSeq(strings.TrimSpace(s), "\n") {
 		if line == "" {

@@ -45,8 +45,7 @@ type memberServer struct {
 	operators *operators.Server
 	audit     audit
 	traces    *traces
-	// atomicGateway holds the same pointer as the gateway field. Callbacks read it instead of that field, because they
-	// may run while the gateway is still being created.
+	// atomicGateway mirrors the gateway field, for callbacks that may run before the gateway exists.
 	atomicGateway atomic.Pointer[gateway.Server]
 	search        *search.Searcher
 	// checkup is nil until the member is open.
@@ -263,8 +262,7 @@ func (s *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 	}
 }
 
-// recordsChanged notifies the gateway that a table of records, such as the alarms, has changed. It does nothing if the
-// gateway does not exist yet.
+// recordsChanged tells the gateway, if it exists yet, that a table of records has changed.
 func (s *memberServer) recordsChanged(table string) {
 	if g := s.atomicGateway.Load(); g != nil {
 		g.RecordsChanged(table)
@@ -351,8 +349,7 @@ func (s *memberServer) Serve() error {
 			if err := s.checkInitialCorruption(); err != nil || s.lifetime.Err() != nil {
 				return err
 			}
-			// Become ready first, so that even the first probe on a client port succeeds. The sockets already listen,
-			// so an early client just waits in the backlog.
+			// Become ready before serving, so that even the first probe succeeds. Early clients wait in the backlog.
 			close(s.ready)
 			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
 				for _, l := range ls {
@@ -422,8 +419,7 @@ func (s *memberServer) checkInitialCorruption() error {
 	return nil
 }
 
-// corruptionError returns an error if the comparison shows that this member's data may be corrupt. The member must then
-// not serve clients.
+// corruptionError returns an error if c shows that this member's data may be corrupt.
 func corruptionError(c member.Comparison, selfID uint64) error {
 	switch {
 	case c.IsTie():

@@ -6,8 +6,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// DoubleDash rewrites long flags such as -name=a to --name=a. etcd accepts both forms, but pflag would read -name as a
-// series of one-letter flags.
+// DoubleDash rewrites long flags such as -name=a to --name=a. etcd accepts both forms, but pflag does not.
 func DoubleDash(fs *pflag.FlagSet, args []string) []string {
 	out := make([]string, 0, len(args))
 	for i := 0; i < len(args); i++ {

@@ -146,8 +146,7 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// Unlike etcd, do not let 0 select gRPC's default of five minutes. kube-apiserver pings twice a minute, so gRPC
-	// would disconnect it for pinging too often.
+	// Unlike etcd, do not fall back to gRPC's five minutes. kube-apiserver pings more often, and would be disconnected.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

@@ -16,8 +16,7 @@ const (
 	clusterStateNew      = "new"
 	clusterStateExisting = "existing"
 
-	// maxMembers is the largest cluster size that etcd recommends. Larger clusters are slower, because each write waits
-	// for a majority of the members.
+	// maxMembers is the largest cluster size that etcd recommends.
 	maxMembers = 7
 )
 
@@ -71,8 +70,7 @@ func (o *ClusterOptions) Complete(name string) {
 	}
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
-// name is the value of --name.
+// Validate returns an error for each problem with this section's flags. name is the value of --name.
 func (o *ClusterOptions) Validate(name string) []error {
 	var errs []error
 	if len(o.AdvertisePeerURLs) == 0 {

@@ -38,8 +38,7 @@ type CompletedConfig struct {
 	InitialName         string
 	Discovery           DiscoveryConfig
 	InitialClusterToken string
-	// NewCluster is true if the member forms a new cluster, and false if it joins an existing one. It is ignored once
-	// the data directory holds a member.
+	// NewCluster makes a member without data form a new cluster instead of joining one.
 	NewCluster bool
 	// HeartbeatInterval is the length of a raft tick.
 	HeartbeatInterval time.Duration
@@ -55,8 +54,7 @@ type CompletedConfig struct {
 	// ResourceGroups and EtcdPrefix hold the values of --resource-groups and --etcd-prefix.
 	ResourceGroups string
 	EtcdPrefix     string
-	// Routes assigns keys to raft groups. It is parsed from ResourceGroups and EtcdPrefix. It applies only to a new
-	// cluster: an existing member reads the routes from its data directory.
+	// Routes assigns keys to raft groups in a new cluster. An existing member reads the routes from its data directory.
 	Routes *route.Table
 	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.
 	GroupListenClientURLs []GroupURL
@@ -129,8 +127,8 @@ type CompletedConfig struct {
 	// GroupQuotaBytes holds the quotas of individual groups.
 	GroupQuotaBytes map[string]int64
 
-	// CompactionPeriod is how long automatic compaction retains revisions. Alternatively, CompactionRevisions is how
-	// many revisions it retains. Automatic compaction is disabled if both are 0.
+	// CompactionPeriod or CompactionRevisions sets how much automatic compaction retains. If both are 0, it is
+	// disabled.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
@@ -138,8 +136,7 @@ type CompletedConfig struct {
 	InitialCorruptCheck bool
 	// CorruptCheckTime is how often the leader compares the data of all members. 0 means never.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is like CorruptCheckTime, but the leader compares the members' data only if there has been a
-	// new compaction. 0 means never.
+	// CompactHashCheckTime is like CorruptCheckTime, but the check runs only after a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// SlowRequest is the threshold for logging a call as slow. 0 selects the default.
@@ -203,8 +200,7 @@ type LogConfig struct {
 	Rotation *LogRotation
 }
 
-// LogRotation configures when a log file is rotated, and how long old files are kept. It has the same JSON format as
-// in etcd.
+// LogRotation configures the rotation of log files. Its JSON format is etcd's.
 type LogRotation struct {
 	// MaxMegabytes is the size at which a file is rotated. 0 selects the default of 100.
 	MaxMegabytes int `json:"maxsize"`
@@ -216,8 +212,7 @@ type LogRotation struct {
 	Compress  bool `json:"compress"`
 }
 
-// ElectionTicks returns the election timeout as a number of heartbeat intervals, rounded down as in etcd. The result
-// is at least 5.
+// ElectionTicks returns the election timeout in heartbeat intervals, rounded down as in etcd.
 func (c *CompletedConfig) ElectionTicks() int {
 	return int(c.ElectionTimeout / c.HeartbeatInterval)
 }

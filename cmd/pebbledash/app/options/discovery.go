@@ -10,12 +10,10 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// passwordFlag names the flag for the discovery password. Unlike other values, the password is not stripped of
-// surrounding blanks and quotation marks.
+// passwordFlag names the flag for the discovery password, which keeps any surrounding blanks and quotation marks.
 const passwordFlag = "discovery-password"
 
-// DiscoveryOptions configure how a new cluster finds its members without --initial-cluster: through DNS, or through a
-// discovery service. That service is another etcd or Pebbledash cluster.
+// DiscoveryOptions configure how a new cluster finds its members through DNS or a discovery service.
 type DiscoveryOptions struct {
 	DiscoveryConfig
 	// user is a user name, optionally followed by a colon and the password.
@@ -26,8 +24,8 @@ const whyNoV2Service = "the v2 discovery service no longer exists; use --initial
 
 // DiscoveryConfig configures the discovery of members. It is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the URL of a v2 discovery service (etcd 3.6 and older), which is not supported. If it is set, a new member
-	// refuses to start. A member that already has data ignores it.
+	// V2 is the URL of a v2 discovery service, which is not supported. It is an error unless the member already has
+	// data.
 	V2 string
 
 	// SRV is the DNS domain whose SRV records list the members.
@@ -92,8 +90,7 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 			"setting only in its configuration file.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
-// hasInitialCluster is true if --initial-cluster was given, and hasData is true if the member already has data.
+// Validate returns an error for each problem with this section's flags.
 func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	var errs []error
 	if o.V2 != "" && !hasData {

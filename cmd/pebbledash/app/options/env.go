@@ -80,8 +80,7 @@ func cleanKey(key string) string {
 	return strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(key, "\ufeff")), "export "))
 }
 
-// cleanValue strips surrounding white space and quotation marks from a value. Docker, for example, keeps these
-// characters when it reads an environment file.
+// cleanValue strips surrounding white space and quotation marks, which Docker keeps when it reads an environment file.
 func cleanValue(value string) string {
 	value = strings.TrimSpace(value)
 	for _, mark := range []string{`"`, `'`} {

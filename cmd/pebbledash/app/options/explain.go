@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Explain rewrites a parse error from fs into a message that helps a user who has mistyped a flag or its value.
+// Explain rewrites a parse error from fs into a more helpful message.
 func Explain(fs *pflag.FlagSet, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
